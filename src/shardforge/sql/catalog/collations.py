@@ -13,16 +13,23 @@ from typing import Final
 from shardforge.sql import pgdata
 from shardforge.sql.functions.collators import LOOSE
 
+UTF8: Final = 6
+"""The number of the encoding in pg_collation."""
 BYTE_ORDER: Final = (
     # oid, name, provider, encoding, locale
     (100, "default", "d", -1, None),
     (950, "C", "c", -1, "C"),
     (951, "POSIX", "c", -1, "POSIX"),
-    (12340, "ucs_basic", "c", 6, "C"),
+    (12340, "ucs_basic", "c", UTF8, "C"),
+    (12341, "C.utf8", "c", UTF8, "C.utf8"),
 )
 BYTE_ORDERS: Final = frozenset(name for _, name, *_ in BYTE_ORDER)
 _FIRST_OF_ICU: Final = 12342
 _SUFFIX: Final = "-x-icu"
+_FIRST_OF_LIBC: Final = 7000
+"""PostgreSQL 15 has no object with an oid from here to 9999."""
+_LIBC_ENDINGS: Final = ("", ".utf8", ".UTF-8")
+_OF_A_COUNTRY: Final = re.compile(r"([a-z]{2})(?:-[A-Z][a-z]{3})?-([A-Z]{2})")
 _REFERENCE: Final = re.compile(r"(\d+):([dn]):(.*)")
 
 
@@ -33,9 +40,27 @@ def icu_collations() -> dict[str, tuple[int, str]]:
 
 
 @cache
+def libc_collations() -> dict[str, tuple[int, str]]:
+    """(oid, ICU's locale) by the names that the C library has for languages: `de_DE`, `de_DE.utf8`, `de_DE.UTF-8`."""
+    found = filter(None, map(_OF_A_COUNTRY.fullmatch, pgdata.icu_locales()))
+    places = sorted({(match[1], match[2]) for match in found})
+    names = [
+        (f"{language}_{country}{ending}", f"{language}-{country}")
+        for language, country in places
+        for ending in _LIBC_ENDINGS
+    ]
+    return {name: (oid, locale) for oid, (name, locale) in enumerate(names, _FIRST_OF_LIBC)}
+
+
+@cache
+def _languages() -> dict[str, tuple[int, str]]:
+    return icu_collations() | libc_collations()
+
+
+@cache
 def _oids() -> dict[str, int]:
     found = {name: oid for oid, name, *_ in BYTE_ORDER}
-    return found | {name: oid for name, (oid, _) in icu_collations().items()}
+    return found | {name: oid for name, (oid, _) in _languages().items()}
 
 
 @cache
@@ -74,9 +99,10 @@ def locale_of(name: str) -> str | None:
     own = _REFERENCE.fullmatch(name)
     if own is not None:
         return (LOOSE + own[3] if own[2] == "n" else own[3]) or None
-    if not name.endswith(_SUFFIX):
+    if not name or name in BYTE_ORDERS:
         return None
-    return icu_collations()[name][1]
+    known = _languages().get(name)
+    return None if known is None else known[1]
 
 
 def collatable(type_oid: int) -> bool:

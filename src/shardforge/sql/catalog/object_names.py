@@ -12,7 +12,17 @@ from functools import cache
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.collations import BYTE_ORDER, collation_oid, exists, icu_collations, own_oid, reference
+from shardforge.sql.catalog.collations import (
+    BYTE_ORDER,
+    UTF8,
+    collation_oid,
+    exists,
+    icu_collations,
+    libc_collations,
+    locale_of,
+    own_oid,
+    reference,
+)
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import (
     Collation,
@@ -59,6 +69,9 @@ def _system() -> NamedObjects:
         found.append(Collation(oid, name, PG_CATALOG, provider, locale, locale, encoding=encoding))
     for name, (oid, locale) in icu_collations().items():
         found.append(Collation(oid, name, PG_CATALOG, "i", locale))
+    for name, (oid, _) in libc_collations().items():
+        locale = name if "." in name else f"{name}.utf8"
+        found.append(Collation(oid, name, PG_CATALOG, "c", locale, locale, encoding=UTF8))
     return NamedObjects(found)
 
 
@@ -123,8 +136,8 @@ def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], searc
     found = object_named(catalog, Collation, names, search_path)
     if found.id < FIRST_USER_OID:
         return found.name
-    ordered = found.provider == "i" and found.locale is not None
-    return reference(found.id, found.locale or "" if ordered else "", deterministic=found.deterministic)
+    locale = found.locale if found.provider == "i" else locale_of(found.locale or "")
+    return reference(found.id, locale or "", deterministic=found.deterministic)
 
 
 def collation_name(catalog: CatalogSnapshot, kept: str, search_path: Sequence[str]) -> str:

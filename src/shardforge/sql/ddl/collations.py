@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.collations import UTF8, libc_collations
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
@@ -23,7 +24,6 @@ _OPTIONS: Final = frozenset(
 )  # fmt: skip
 _BYTE_ORDERS: Final = frozenset({"C", "POSIX", "C.UTF-8", "C.utf8"})
 """Locales of the C library that every system has."""
-_UTF8: Final = 6
 
 
 async def create_collation(ddl: Ddl, node: Node) -> str:
@@ -91,11 +91,11 @@ def _described(given: dict[str, str]) -> Collation:
     for name, locale in zip(("lc_collate", "lc_ctype"), locales, strict=True):
         if locale is None:
             raise QueryError(f'parameter "{name}" must be specified', "42P17")
-        if locale not in _BYTE_ORDERS:
+        if locale not in _BYTE_ORDERS and locale not in libc_collations():
             raise unsupported(
                 f'locale "{locale}" of the C library', hint="Use provider = icu, which has the order of every language."
             )
-    return Collation(0, "", 0, "c", locales[0], locales[1], encoding=_UTF8)
+    return Collation(0, "", 0, "c", locales[0], locales[1], encoding=UTF8)
 
 
 async def refresh_version(ddl: Ddl, node: Node) -> str:
