@@ -96,9 +96,7 @@ def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Para
         if any(p.mode == "v" and mode in INPUT_MODES for p in made):
             raise QueryError("VARIADIC parameter must be the last input parameter", "42P13")
         same = [p for p in made if name and p.name == name]
-        if any((p.mode in INPUT_MODES) == (mode in INPUT_MODES) or "b" in (p.mode, mode) for p in same) or (
-            same and mode == "t"
-        ):
+        if any((p.mode in INPUT_MODES) == (mode in INPUT_MODES) or "b" in (p.mode, mode) for p in same):
             raise QueryError(f'parameter name "{name}" used more than once', "42P13")
         default = None
         if "defexpr" in node:

@@ -100,7 +100,7 @@ def _declare(parameters: Sequence[Parameter], types: Sequence[int], names: Names
                 type_oid = polymorphic.enforce(types, declared, type_oid)[1]
             variables.append(Variable(parameter.name or f"${place + 1}", type_oid, domain=parameter.domain))
         names.slots[f"${place + 1}"] = slots[place]
-        if parameter.name:
+        if parameter.name and (parameter.mode in INPUT_MODES or parameter.name not in names.slots):
             names.slots[parameter.name] = slots[place]
     return variables, [slots[place] for place, p in enumerate(parameters) if p.mode in OUTPUT_MODES]
 
@@ -142,6 +142,9 @@ def compiled(
         body.preferred = "column"
         body.statements = [Fragment(s.text.strip(), names, n) for n, s in enumerate(parse(routine.source), 1)]
     elif routine.language != PYTHON:
+        named = [parameter.name for parameter in routine.parameters if parameter.name]
+        if twice := [name for name in named if named.count(name) > 1]:
+            raise QueryError(f'parameter name "{twice[0]}" used more than once', "42P13")
         read(body, routine.source, names, Types(environment, variables))
     return body
 
