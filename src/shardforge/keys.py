@@ -32,7 +32,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import unsupported
-from shardforge.storedtypes import KIND_OF, element_of, kind_of, range_of, subtype_of
+from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.turns import parts
 
 Encode = Callable[[Any], bytes]
@@ -296,7 +296,19 @@ def _range_payload(bound: Encode) -> Encode:
     return encode
 
 
+@lru_cache(maxsize=1024)
+def _field_columns(types: tuple[int, ...]) -> tuple[Encode, ...]:
+    return tuple([_column(oid, descending=False, nulls_first=False) for oid in types])
+
+
+def _record(value: Any) -> bytes:
+    """Field by field, NULL last: record_cmp's order. The value tells the types of its fields."""
+    return b"".join([encode(item) for encode, item in zip(_field_columns(value.types), value, strict=True)])
+
+
 def _payload(oid: int) -> Encode:
+    if is_composite(oid):
+        return _record
     element = element_of(oid)
     if element:
         return _array_payload(_payload(element))
@@ -315,7 +327,8 @@ def _payload(oid: int) -> Encode:
 
 
 def can_be_key(oid: int) -> bool:
-    """Whether values of the type have an order that keys can carry."""
+    """Whether all values of the type have an order that keys can carry. That of a composite type depends on its
+    fields."""
     oid = element_of(oid) or oid
     oid = range_of(oid) or oid
     return kind_of(subtype_of(oid) or oid) in _PAYLOADS
@@ -354,7 +367,7 @@ def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder
     """A function from the columns' values, in order, to `prefix` and their key bytes.
 
     Cost:   0.3 us for one integer, 0.2 us more per further column.
-    Raises: QueryError 0A000 for a type without a key order (json, record).
+    Raises: QueryError 0A000 for a type without a key order (json).
     """
     encoders = [
         _column(oid, descending=descending, nulls_first=nulls_first) for oid, descending, nulls_first in columns

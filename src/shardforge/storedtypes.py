@@ -173,7 +173,7 @@ _BOUNDS: Final = tuple(
     map(
         int,
         "16 17 18 19 20 21 23 25 26 700 701 774 790 829 869 1042 1043 1082 1083 1114 1184 1186 1266 1560 1562 1700 2950"
-        " 3802 5069".split(),
+        " 3802 5069 14000".split(),
     )
 )
 """FROZEN: the types that such ranges can be over. New ones come at the end."""

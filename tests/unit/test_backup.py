@@ -43,6 +43,9 @@ CREATE TABLE booking (
     id int PRIMARY KEY, days daterange, open hours DEFAULT '[09:00,17:00)', spot spot DEFAULT (1, 'door'),
     EXCLUDE USING gist (days WITH &&));
 INSERT INTO booking VALUES (1, '[2024-01-01,2024-01-05)'), (2, '[2024-01-05,2024-01-09)');
+CREATE TYPE feeling AS (m mood, at spot);
+CREATE TABLE diary (f feeling);
+INSERT INTO diary VALUES (('ok', (1, 'door')));
 COMMENT ON TABLE visit IS 'who came when';
 CREATE EXTENSION unaccent;
 CREATE TEXT SEARCH CONFIGURATION app.fr (COPY = french);
@@ -89,6 +92,7 @@ def play(folder: Path, scenario: Scenario, shards: int = 2) -> None:
 
 async def check(session: Session, people: int = 500) -> None:
     """Everything is there, and works."""
+    assert await run(session, "SELECT f::text FROM diary") == [('(ok,"(1,door)")',)]
     assert await run(session, "SELECT DISTINCT score FROM place WHERE names @> '{b}'") == [(4,)]
     for values in ("12", "3", "4, '{5}'"):
         columns = "town, street, score" + ", scores" * ("," in values)

@@ -20,6 +20,11 @@ TEMPLATE = (
     "CREATE VIEW happy AS SELECT id FROM thing WHERE m = 'ok'",
     "INSERT INTO thing (n, t) SELECT g, 'T' || g FROM generate_series(1, 3000) g",  # more than one batch
     "INSERT INTO part VALUES (7, 'seven'), (8, 'eight')",
+    "CREATE TYPE feeling AS (m mood, n small)",
+    "CREATE TYPE day AS (morning feeling, later feeling[])",
+    "CREATE TABLE diary (d day CHECK ((d).morning.n > 0))",
+    "CREATE INDEX ON diary (((d).morning.m))",
+    "INSERT INTO diary VALUES (ROW(('sad', 1), ARRAY[('ok', 2)::feeling]))",
     "CREATE TABLE many (id int PRIMARY KEY)",
     "INSERT INTO many SELECT generate_series(1, 2345)",
 )
@@ -53,6 +58,9 @@ async def test_a_new_database_has_all_that_its_template_has() -> None:
             assert await run(session, "SELECT id FROM thing WHERE twice(n) = 6000") == [(3000,)]
             assert await run(session, "SELECT count(*), max(id) FROM many") == [(2345, 2345)]
             assert await run(session, "SELECT t FROM thing WHERE twice(n) = 100 AND t = 't50'") == [("T50",)]
+            diary = "SELECT (d).morning::text, (d).later::text FROM diary WHERE (d).morning.m = 'sad'"
+            assert await run(session, diary) == [("(sad,1)", '{"(ok,2)"}')]
+            assert (await failure(session, "UPDATE diary SET d.morning.n = 0")).sqlstate == "23514"
             assert await run(session, "SELECT count(*) FROM happy") == [(3000,)]
             assert await run(session, "SELECT note FROM part ORDER BY thing") == [("seven",), ("eight",)]
             assert await run(session, "INSERT INTO thing (n) VALUES (5000) RETURNING id") == [(3001,)]

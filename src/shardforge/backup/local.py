@@ -26,9 +26,10 @@ from shardforge.keys import meta_key, prefix_end
 from shardforge.shard.command import Commit, KeyValue, Outcome
 from shardforge.shard.weights import chunks
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.numbers import Keys
+from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.store import names_of, put_locked
 from shardforge.sql.catalog.typenames import types_of
@@ -78,7 +79,7 @@ class _Landing:
 
     def __init__(self, plan: Plan, position: bytes) -> None:
         self.plan = plan
-        self.keys = Keys(plan.tables)
+        self.keys = Keys(plan.tables, Numbers(plan.types))
         self.position = position
         self.noted_ns = 0
 

@@ -39,6 +39,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.typenames import types_below, types_of
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
+from shardforge.storedtypes import COMPOSITE_OIDS
 
 CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
 """Where the rows are that a plan is made from."""
@@ -68,6 +69,8 @@ class Plan(msgspec.Struct, frozen=True):
     """Where sequences are, by their new storage."""
     notices: tuple[str, ...] = ()
     """What the user should know."""
+    types: dict[int, int] = {}
+    """The new oids of types, by their old ones."""
 
 
 class Contents:
@@ -139,7 +142,8 @@ class Planner:
                 position = self._contents.positions.get(found.storage_id or found.id)
                 if position is not None:
                     positions[numbers.of(found.id)] = position
-        return Plan(tuple(rows), tuple(tables), positions, tuple(self._notices))
+        types = {old: new for old, new in self._oids.items() if old >= COMPOSITE_OIDS.start}
+        return Plan(tuple(rows), tuple(tables), positions, tuple(self._notices), types)
 
     async def _make(self, database: int, found: Descriptor) -> None:
         await renumber(self._catalog, found, self._oids)
@@ -285,7 +289,7 @@ class Planner:
             return old.subtype == known.subtype
         if isinstance(old, CompositeType) and isinstance(known, CompositeType):
             fields = [
-                [(column.name, column.type_oid, column.typmod) for column in found.columns]
+                [(column.name, column.type_oid, column.typmod, column.domain) for column in found.columns]
                 for found in (Numbers(self._oids).descriptor(old), known)
             ]
             return fields[0] == fields[1]

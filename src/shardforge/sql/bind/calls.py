@@ -23,7 +23,7 @@ from shardforge.sql.bind.casts import (
 )
 from shardforge.sql.bind.collation import COLLATION_FOR
 from shardforge.sql.bind.dispatch import bind, binds, location_of
-from shardforge.sql.bind.domains import domain_cast
+from shardforge.sql.bind.domains import has_domains, in_domains
 from shardforge.sql.bind.pathways import (
     category,
     element_of,
@@ -179,7 +179,7 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
 def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, location: int) -> Expression | None:
     below = type_below_domain(scope.shared.catalog, domain, name, array=False)
     made = coerce_to_target(scope, arguments.values[0], below.oid, below.typmod, EXPLICIT, location)
-    return None if made is None else domain_cast(scope.shared, made, domain)
+    return None if made is None else in_domains(scope.shared, made, domain)
 
 
 def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) -> Expression | None:
@@ -310,12 +310,12 @@ def _in_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expres
     """Arguments as values of the domains that the routine declares. Stored text has none: it is bound again."""
     catalog: Any = scope.shared.catalog  # stored text is also read without one
     known = None if catalog is None or scope.shared.env.keep_conversions else catalog.routines.get(oid)
-    if known is None or not any(parameter.domain for parameter in known.routine.parameters):
+    if known is None or not any(p.domain or has_domains(catalog, p.type_oid) for p in known.routine.parameters):
         return values
     routine = known.routine
     declared = routine.parameters if routine.kind == "p" else inputs(routine)
     return [
-        domain_cast(scope.shared, value, parameter.domain) if parameter.domain and parameter.mode != "o" else value
+        value if parameter.mode == "o" else in_domains(scope.shared, value, parameter.domain)
         for value, parameter in zip(values, declared, strict=True)
     ]
 

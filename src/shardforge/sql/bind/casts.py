@@ -241,7 +241,10 @@ def _row_literal(shared: Shared, text: str, target: int, columns: Sequence[Colum
 def _record_to_row(
     scope: Scope, expression: Expression, target: int, context: Coercion, location: int | None
 ) -> Expression:
-    relation = scope.shared.catalog.row_type(target)
+    catalog: Any = scope.shared.catalog  # stored text is also read without one; its fields have their types
+    if catalog is None and isinstance(expression, RowExpr):
+        return replace(expression, type=target)
+    relation = catalog.row_type(target)
     columns = [c for c in relation.columns if not c.dropped and not c.hidden] if relation else []
     if not isinstance(expression, RowExpr) or relation is None:
         raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)

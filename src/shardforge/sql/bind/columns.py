@@ -21,6 +21,8 @@ from shardforge.sql.bind.tables import XMAX, RowItem
 from shardforge.sql.bind.tree import Case, ColumnRef, Const, Expression, FieldSelect, NullTest, RowExpr, RowFact
 from shardforge.sql.catalog.collations import locale_of
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid
 
@@ -285,10 +287,14 @@ def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tu
 
 def select_field(scope: Scope, base: Expression, name: str, location: int | None) -> Expression:
     """(base).name"""
+    stored = STORED_FIELD.fullmatch(name)
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    if stored is not None and catalog is None:
+        return field_of(base, int(stored[2]), int(stored[3]), int(stored[4]))
     shape = fields_of(scope.shared, base)
     if shape is not None:
         for offset, (own, type_oid, typmod) in enumerate(shape):
-            if own == name:
+            if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
                 return field_of(base, offset, type_oid, typmod)
         computed = None if base.type == oids.RECORD else call_on_row(scope, base, name, location)
         if computed is not None:

@@ -10,12 +10,22 @@ from typing import Any, Final
 
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_stored_condition
-from shardforge.sql.bind.tree import ArrayCast, ColumnId, ColumnRef, DomainCast, Expression, Placeholder
+from shardforge.sql.bind.tree import (
+    ArrayCast,
+    ColumnId,
+    ColumnRef,
+    DomainCast,
+    Expression,
+    FieldChecks,
+    FieldSelect,
+    Placeholder,
+)
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import Column, Sharding, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
+from shardforge.storedtypes import COMPOSITE_OIDS
 
 VALUE: Final = 1
 """The column that stands for VALUE while a rule is bound."""
@@ -36,11 +46,45 @@ def over_value(condition: Expression) -> Expression:
     return rewrite(condition, change)  # type: ignore[no-any-return]
 
 
-def domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
+def has_domains(catalog: CatalogSnapshot | None, oid: int) -> bool:
+    """Whether a composite type, or the array over one, has a field of a domain at any depth."""
+    row = catalog.row_type(oid & ~1) if catalog is not None and oid in COMPOSITE_OIDS else None
+    return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in row.columns)
+
+
+def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
+    """`value` under the rules of a domain (0: none), and of the domains of its fields."""
+    if has_domains(shared.catalog, value.type):
+        return storable(shared, value, domain)
+    return _domain_cast(shared, value, domain) if domain else value
+
+
+def storable(shared: Shared, value: Expression, domain: int) -> Expression:
+    """As `in_domains`. Any composite value must also have the fields that its type has now: it may be older than
+    an ALTER TYPE."""
+    if value.type in COMPOSITE_OIDS:
+        value = _field_checks(shared, value)
+    return _domain_cast(shared, value, domain) if domain else value
+
+
+def _field_checks(shared: Shared, value: Expression) -> Expression:
+    if value.type % 2:
+        return ArrayCast(value, _field_checks(shared, Placeholder(value.type - 1)), value.type)
+    row = shared.catalog.row_type(value.type)
+    assert row is not None, "a value's type exists while a statement is bound"
+    checks = tuple(
+        storable(shared, FieldSelect(Placeholder(value.type), place, field.type_oid, field.typmod), field.domain)
+        for place, field in enumerate(row.columns)
+        if field.domain or field.type_oid in COMPOSITE_OIDS
+    )
+    return FieldChecks(value, tuple(field.type_oid for field in row.columns), checks, value.type)
+
+
+def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
     """`value`, which is of the type below already, as a value of a domain, or of the array over one."""
     if oid % 2:
         element = type_by_oid(value.type).element
-        inner = domain_cast(shared, Placeholder(element, value.typmod), oid - 1)
+        inner = _domain_cast(shared, Placeholder(element, value.typmod), oid - 1)
         return ArrayCast(value, inner, value.type, value.typmod)
     catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
     domain = None if catalog is None else catalog.domain_by_id(oid)

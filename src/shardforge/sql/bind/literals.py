@@ -15,7 +15,7 @@ from shardforge.sql.bind.casts import (
     type_name,
 )
 from shardforge.sql.bind.dispatch import bind, binds
-from shardforge.sql.bind.domains import domain_cast
+from shardforge.sql.bind.domains import in_domains
 from shardforge.sql.bind.pathways import category, element_of
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Call, Collated, Const, Expression, Param, Relabel
@@ -112,7 +112,7 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
         )
     if typmod < 0 and made.typmod >= 0 and not isinstance(made, Const):
         made = Relabel(made, made.type)  # as `price::numeric`: its values may have other scales
-    return domain_cast(scope.shared, made, domain) if domain else made
+    return in_domains(scope.shared, made, domain)
 
 
 def _is_stored_array(scope: Scope, node: Node) -> bool:

@@ -17,6 +17,7 @@ from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
+from shardforge.storedtypes import is_composite
 
 
 def split_name(text: str) -> list[str]:
@@ -71,9 +72,12 @@ def _relation(shared: Shared, text: str) -> int:
         raise QueryError(f"improper relation name (too many dotted names): {'.'.join(parts)}", "42601")
     schema = parts[0] if len(parts) == 2 else None
     found = shared.catalog.relation(schema, parts[-1], shared.env.search_path)
-    if found is None:
+    if found is not None:
+        return found.id
+    composite = shared.catalog.user_type(schema, parts[-1], shared.env.search_path)
+    if not is_composite(composite):
         raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
-    return found.id
+    return composite  # pg_class has it under the oid of the type
 
 
 def _type(shared: Shared, text: str) -> int:

@@ -125,6 +125,7 @@ _EXPRESSIONS: dict[type, Callable[[Any], str]] = {
     tree.XmlValue: lambda e: f"xml {e.kind} {e.name}({_list(e.named)}; {_list(e.args)}):{_type(e.type)}",
     tree.RowFact: lambda e: f"{e.fact}({_list(e.args)})",
     tree.DomainCast: lambda e: f"domain({expression(e.arg)} as {e.name})",
+    tree.FieldChecks: lambda e: f"checked({expression(e.arg)}: {_list(e.checks)})",
     tree.BoolOp: _logic,
     tree.NullTest: lambda e: f"({expression(e.arg)} is {'not ' * e.negated}null{' as row' * e.row})",
     tree.BooleanTest: lambda e: f"({expression(e.arg)} is {'not ' * e.negated}{e.test})",

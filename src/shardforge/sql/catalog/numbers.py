@@ -1,15 +1,13 @@
-"""What is restored or copied gets new oids, as the old ones are others': in descriptors, in stored text, and in keys.
+"""What is restored or copied gets new oids, as the old ones are others': in descriptors and in stored text.
 
-Keys name a table and an index by eight bytes, the *place*. They are behind the letter in keys of range-sharded tables,
-behind the bucket in those of hash-sharded ones, and behind the shard key in those of tables with one. Entries of
-secondary indexes hold a row's key, which changes as well. PURE.
+PURE. `copied_pairs` does the same for keys and rows.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -40,7 +38,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.grants import AccessList, Grant
 from shardforge.sql.catalog.inheritance import Inheritance
-from shardforge.sql.catalog.keyspace import IndexSpace, Span, storage_number
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
@@ -53,10 +50,10 @@ from shardforge.sql.catalog.routine_parts import Aggregate, Operator, Uses
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import Descriptor
-from shardforge.sql.catalog.typenames import STORED_DOMAIN
+from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_FIELD, stored_field
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.types.registry import STORED_COMPOSITE, STORED_ENUM, STORED_RANGE
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, kind_of, range_type_oid, subtype_of
+from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, range_type_oid, subtype_of
 
 _NAMED: Final = re.compile(
     rf"'(\d+)'(?=::reg[a-z]+)|(?<={re.escape(STORED_ENUM)})(\d+)|(?<={re.escape(STORED_RANGE)})(\d+)"
@@ -91,7 +88,11 @@ class Numbers:
                 return f"'{self.of(int(match[1]))}'"
             return "_".join(str(self.of(int(oid))) for oid in match.groups()[1:] if oid)
 
-        return _NAMED.sub(changed, stored)
+        def field(match: re.Match[str]) -> str:
+            composite, place, type_oid, typmod = map(int, match.groups())
+            return stored_field(self.of(composite), place, self.of(type_oid), typmod)
+
+        return STORED_FIELD.sub(field, _NAMED.sub(changed, stored))
 
     def _collation(self, kept: str) -> str:
         return renumbered(kept, self.of(own_oid(kept))) if own_oid(kept) else kept
@@ -465,120 +466,3 @@ async def renumber(source: OidSource, found: Descriptor, oids: dict[int, int]) -
             if oid in RANGE_OIDS:
                 new = range_type_oid(subtype_of(oid), new)
             oids[oid] = new if kind is None else kind.start + 2 * new
-
-
-# ---- keys ------------------------------------------------------------------------------------------
-
-
-class _Index(NamedTuple):
-    place: bytes
-    """In new keys."""
-    shard_key: Sequence[int] | None
-    """Types of the shard key's columns, for entries that hold a row's key; None: this is the primary index."""
-
-
-_MARKED_NULL: Final = 1
-_WIDTHS: Final = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}
-_NUMERIC_CLASSES: Final = range(1, 7)
-
-
-def _place(table: int, index: int) -> bytes:
-    return table.to_bytes(4, "big") + index.to_bytes(4, "big")
-
-
-class Keys:
-    """Turns stored pairs of tables into those of the same tables with new numbers."""
-
-    def __init__(self, tables: Iterable[tuple[Table, Table]]) -> None:
-        """`tables`: each as it was, and as it is to be; with the same indexes in the same order."""
-        self._indexes: dict[bytes, _Index] = {}
-        self._shard_keys: list[Sequence[int]] = []
-        self.spans: list[Span] = []
-        """Where the old keys are, in order."""
-        spans: set[Span] = set()
-        for old, new in tables:
-            row = IndexSpace(old, old.indexes[0]).place()
-            shard_key = () if row is None else tuple(row[2])
-            if shard_key and shard_key not in self._shard_keys:
-                self._shard_keys.append(shard_key)
-            for before, after in zip(old.indexes, new.indexes, strict=True):
-                place = _place(storage_number(new), after.number)
-                self._indexes[_place(storage_number(old), before.number)] = _Index(
-                    place, None if after.primary else shard_key
-                )
-                spans.update(IndexSpace(old, before).whole())
-        self.spans = sorted(spans)
-
-    def __call__(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """The pairs of the tables, which come in key order or nearly; others are left out."""
-        found: list[tuple[bytes, bytes]] = []
-        indexes = self._indexes
-        last, head, index = b"", b"", None
-        for key, value in pairs:
-            letter = key[:1]
-            if letter == b"g":
-                at = self._at(key, self._shard_keys)
-                if at < 0:
-                    continue
-                index = indexes[key[at : at + 8]]
-                changed = key[:at] + index.place + key[at + 8 :]
-                last = b""
-            else:
-                width = 11 if letter == b"h" else 9
-                if key[:width] != last:
-                    last = key[:width]
-                    index = indexes.get(last[-8:])
-                    head = b"" if index is None else last[:-8] + index.place
-                if index is None:
-                    continue
-                changed = head + key[width:]
-            found.append((changed, value if index.shard_key is None else self._row(value, index.shard_key)))
-        return found
-
-    def _row(self, key: bytes, shard_key: Sequence[int]) -> bytes:
-        """A row's key as an entry of a secondary index holds it."""
-        at = 3 if key[:1] == b"h" else 1 if key[:1] == b"r" else self._at(key, (shard_key,))
-        return key[:at] + self._indexes[key[at : at + 8]].place + key[at + 8 :]
-
-    def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
-        """Where the place is in a key that begins with a shard key of one of these types; -1: it is none of ours."""
-        for oids in shard_keys:
-            for at in _behind(key, 3, oids):
-                if key[at : at + 8] in self._indexes:
-                    return at
-        return -1
-
-
-def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
-    """Where a shard key of these types may end. Only numerics, which have two forms, leave a choice."""
-    if not oids:
-        return (at,)
-    if len(key) <= at:
-        return ()
-    if key[at] == _MARKED_NULL:
-        return _behind(key, at + 1, oids[1:])
-    kind = kind_of(oids[0])
-    if kind in ("text", "bpchar", "bytea", "citext", "hstore"):
-        return _behind(key, _end_of_escaped(key, at + 1), oids[1:])
-    ends = [at + 1 + _WIDTHS.get(kind, 8)]
-    if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # one that is no integer, or a very low one
-        ends.insert(0, _end_of_numeric(key, at + 1))
-    return [end for first in ends for end in _behind(key, first, oids[1:])]
-
-
-def _end_of_escaped(key: bytes, at: int) -> int:
-    while True:
-        at = key.find(b"\x00", at)
-        if at < 0:
-            return len(key)
-        if key[at + 1 : at + 2] == b"\x00":
-            return at + 2
-        at += 2
-
-
-def _end_of_numeric(key: bytes, at: int) -> int:
-    """Class, exponent, digits and their end, which is 0, or 255 in negative ones."""
-    if key[at] not in (2, 4):
-        return at + 1
-    end = key.find(b"\xff" if key[at] == 2 else b"\x00", at + 5)
-    return len(key) if end < 0 else end + 1

@@ -28,7 +28,7 @@ ACCESS_METHODS: Final = {
 }
 OF_EXTENSIONS: Final = {"ivfflat": "vector", "hnsw": "vector", "bloom": "bloom"}
 """Access methods that a database has with an extension."""
-ANYARRAY, ANYENUM, ANYRANGE, ANYMULTIRANGE = 2277, 3500, 3831, 4537
+ANYARRAY, ANYENUM, ANYRANGE, ANYMULTIRANGE, RECORD = 2277, 3500, 3831, 4537, 2249
 _STORED_ALIKE: Final = {1043: 25, 650: 869}
 """varchar has text's classes, cidr has inet's."""
 
@@ -46,6 +46,8 @@ def _accepted(type_oid: int) -> tuple[int, ...]:
         general = ANYARRAY
     elif known is not None and known.kind == "e":
         general = ANYENUM
+    elif known is not None and known.kind == "c":
+        general = RECORD
     elif known is not None and known.kind in ("r", "m"):
         general = ANYRANGE if known.kind == "r" else ANYMULTIRANGE
     return tuple(filter(None, (type_oid, _STORED_ALIKE.get(type_oid), general)))

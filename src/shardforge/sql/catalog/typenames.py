@@ -35,6 +35,9 @@ from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, elemen
 
 STORED_DOMAIN: Final = "pg_catalog.domain_"
 """How stored text spells a domain: this, its oid, and that of the type below it."""
+STORED_FIELD: Final = re.compile(r"pg_catalog\.field_(\d+)_(\d+)_(\d+)_(-?\d+)")
+"""How stored text names a field, in quotes: by the composite type, and by its place, type and modifier."""
+_FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
 _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN, STORED_EXTENSION)
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
@@ -44,6 +47,11 @@ _CONSTANT: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(ST
 def stored_cast(value: str, *, array: bool) -> str:
     """An enum's constant, without the cast to its type: its number, or the numbers of an array."""
     return f"{quote_literal(value)}::float8{'[]' if array else ''}"
+
+
+def stored_field(composite: int, place: int, type_oid: int, typmod: int) -> str:
+    """The name of a field as stored text has it."""
+    return f"pg_catalog.field_{composite}_{place}_{type_oid}_{typmod}"
 
 
 def user_type_name(found: UserType, catalog: CatalogSnapshot, search_path: Sequence[str], oid: int = 0) -> str:
@@ -99,10 +107,14 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
         known = catalog.routines.get(int(match[1]))
         return match[0] if known is None else routine_name(known.routine, catalog, search_path)
 
+    def field(match: re.Match[str]) -> str:
+        row = catalog.row_type(int(match[1]))
+        return match[0] if row is None else quote_identifier(row.columns[int(match[2])].name)
+
     text = visible_objects(text, catalog, search_path)
     if "pg_catalog." not in text:
         return text
-    return _ROUTINE.sub(called, _NAMED.sub(named, _CONSTANT.sub(constant, text)))
+    return _ROUTINE.sub(called, _NAMED.sub(named, _CONSTANT.sub(constant, _FIELD.sub(field, text))))
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
@@ -148,7 +160,7 @@ def domain_default(oid: int, catalog: CatalogSnapshot) -> str | None:
 
 def types_named(text: str) -> set[int]:
     """The oids of the enums, ranges, domains, objects of extensions and of text search that stored text names."""
-    found = (int(match[1]) for match in _NAMED.finditer(text))
+    found = (int(match[1]) for pattern in (_NAMED, _FIELD) for match in pattern.finditer(text))
     return {base_of(oid) if oid in RANGE_OIDS else oid for oid in found} | objects_named(text)
 
 

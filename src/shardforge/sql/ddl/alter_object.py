@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.catalog.descriptors import Column, Domain, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
 from shardforge.sql.catalog.snapshot import IndexRelation
-from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.composite_types import rename_attribute
 from shardforge.sql.ddl.context import Ddl, Node
@@ -46,7 +45,8 @@ from shardforge.sql.ddl.routines import move_routine, own_routine, rename_routin
 from shardforge.sql.ddl.rules import rename_rule
 from shardforge.sql.ddl.schema_ddl import rename_schema
 from shardforge.sql.ddl.statistics import retext_statistics
-from shardforge.sql.ddl.triggers import rename_trigger, renamed_conditions
+from shardforge.sql.ddl.table_texts import retexted
+from shardforge.sql.ddl.triggers import rename_trigger
 from shardforge.sql.ddl.user_types import move_type, own_type, rename_type
 from shardforge.sql.ddl.view_query import DependentViews, stored_text
 from shardforge.sql.parse.statements import parse_query
@@ -199,35 +199,6 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
     await views.renew(ddl)
     for partition in partitions_of(ddl.catalog, changed) if isinstance(changed, Table) else ():
         await _rename_column_of(ddl, partition, old, name)
-
-
-def retexted(ddl: Ddl, old: Table, new: Table) -> Table:
-    """`new` with its stored expressions written over its own column names."""
-
-    def text(expression: str | None) -> Any:
-        return None if expression is None else expressions.rewritten(ddl, old, new, expression)
-
-    columns: tuple[Column, ...] = tuple(
-        replace(c, generated=text(c.generated)) if c.generated is not None else c for c in new.columns
-    )
-    checks = tuple(replace(c, expression=text(c.expression)) for c in new.checks)
-    indexes = tuple(
-        replace(
-            index,
-            predicate=text(index.predicate),
-            columns=tuple(
-                part if part.expression is None else replace(part, expression=text(part.expression))
-                for part in index.columns
-            ),
-        )
-        for index in new.indexes
-    )
-    triggers = renamed_conditions(ddl, old, new)
-    partitioning = new.partitioning
-    if partitioning is not None:
-        keys = tuple(replace(part, expression=text(part.expression)) for part in partitioning.columns)
-        partitioning = replace(partitioning, columns=keys)
-    return replace(new, columns=columns, checks=checks, indexes=indexes, triggers=triggers, partitioning=partitioning)
 
 
 async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:

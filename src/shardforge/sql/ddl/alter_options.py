@@ -18,7 +18,7 @@ from shardforge.sql.ddl.conversion import copied_columns
 from shardforge.sql.ddl.rewrite import rewrite
 from shardforge.sql.ddl.storage_options import kept, read_options, sharding_of
 from shardforge.sql.types.registry import format_type
-from shardforge.storedtypes import element_of, range_of, subtype_of
+from shardforge.storedtypes import element_of, is_composite, range_of, subtype_of
 
 _PLACING: Final = frozenset({"shard_key", "sharding"})
 _NUMERIC: Final = 1700
@@ -32,7 +32,8 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
         if column.id in sharding.shard_key:
             build.require_order(column.type_oid)
             oid = column.type_oid
-            if oid == _NUMERIC or element_of(oid) or subtype_of(oid) or range_of(oid):  # a key does not tell their end
+            has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
+            if oid == _NUMERIC or has_parts:  # a key does not tell their end
                 raise unsupported(f"a shard_key of type {format_type(oid)}")
     check_shard_key(table, sharding)
     return sharding

@@ -1,6 +1,5 @@
 """CREATE TYPE ... AS (...), and ALTER TYPE of its attributes.
 
-Stored values say which fields they have, so a type that a table uses keeps its attributes.
 Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineCompositeType),
 tablecmds.c (find_composite_type_dependencies).
 """
@@ -13,12 +12,13 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Column, CompositeType
-from shardforge.sql.catalog.typenames import type_below, types_below
+from shardforge.sql.ddl.attribute_changes import change_attributes, refuse_stored
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import check_byte_order
 from shardforge.sql.ddl.names import checked_name
 from shardforge.sql.ddl.types import type_name
-from shardforge.sql.ddl.user_types import altered_type, creation_place, refuse_viewed
+from shardforge.sql.ddl.user_types import altered_type, composites_over, creation_place
+from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import COMPOSITE_OIDS
 
 
@@ -43,12 +43,14 @@ async def create_composite(ddl: Ddl, node: Node) -> str:
 
 def _attribute(ddl: Ddl, wanted: Node, number: int) -> Column:
     written = type_name(ddl, wanted["typeName"])
-    if written.domain:
-        raise unsupported("a domain in a composite type")
+    if type_by_oid(written.oid).kind == "p":
+        shown = type_by_oid(written.oid).display
+        raise QueryError(f'column "{wanted["colname"]}" has pseudo-type {shown}', "42P16")
     collation = (
         check_byte_order(ddl, wanted["collClause"], written.oid, "a composite type") if "collClause" in wanted else ""
     )
-    return Column(number, checked_name(wanted["colname"]), written.oid, written.typmod, collation=collation or "")
+    name = checked_name(wanted["colname"])
+    return Column(number, name, written.oid, written.typmod, collation=collation, domain=written.domain)
 
 
 async def alter_composite(ddl: Ddl, node: Node) -> str:
@@ -61,7 +63,7 @@ async def alter_composite(ddl: Ddl, node: Node) -> str:
         if kind == "AT_AddColumn":
             wanted = command["def"]["ColumnDef"]
             _ensure_new(found, columns, wanted["colname"])
-            columns += (_attribute(ddl, wanted, max((column.id for column in columns), default=0) + 1),)
+            columns += (_attribute(ddl, wanted, max((c.id for c in (*found.columns, *columns)), default=0) + 1),)
             continue
         if kind not in ("AT_DropColumn", "AT_AlterColumnType"):
             raise unsupported("this form of ALTER TYPE")
@@ -70,11 +72,16 @@ async def alter_composite(ddl: Ddl, node: Node) -> str:
             ddl.notice(f'column "{name}" of relation "{found.name}" does not exist, skipping')
             continue
         old = _column(found, columns, name)
+        if kind == "AT_AlterColumnType":
+            refuse_stored(ddl, found)
         wanted = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
         new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
         place = columns.index(old)
         columns = (*columns[:place], *new, *columns[place + 1 :])
-    await ddl.put(replace(found, columns=columns, version=found.version + 1))
+    inside = {found.id} | composites_over(ddl, {found.id})
+    if any(column.type_oid & ~1 in inside for column in columns):
+        raise QueryError(f"composite type {found.name} cannot be made a member of itself", "42P16")
+    await change_attributes(ddl, found, columns)
     return "ALTER TYPE"
 
 
@@ -84,7 +91,7 @@ async def rename_attribute(ddl: Ddl, node: Node, name: str) -> None:
     old = _column(found, found.columns, node["subname"])
     _ensure_new(found, found.columns, name)
     columns = tuple(replace(column, name=name) if column is old else column for column in found.columns)
-    await ddl.put(replace(found, columns=columns, version=found.version + 1))
+    await change_attributes(ddl, found, columns)
 
 
 def _column(found: CompositeType, columns: Sequence[Column], name: str) -> Column:
@@ -100,18 +107,8 @@ def _ensure_new(found: CompositeType, columns: Sequence[Column], name: str) -> N
 
 
 async def _altered(ddl: Ddl, place: Node) -> CompositeType:
-    """The type, locked. Raises: 42704, 42809, 0A000 where a table or view uses it."""
+    """The type, locked. Raises: 42704, 42809."""
     found = await altered_type(ddl, _names(place), None)
     if not isinstance(found, CompositeType):
         raise QueryError(f'"{found.name}" is not a composite type', "42809")
-    refuse_viewed(ddl, found, "", f'altering type "{found.name}"')
-    using = {found.id}
-    others = {other.id: types_below(other) for other in ddl.catalog.user_types.composites()}
-    while more := [oid for oid, below in others.items() if oid not in using and below & using]:
-        using.update(more)
-    for table in ddl.catalog.tables():
-        for column in table.columns:
-            if not column.dropped and type_below(column.type_oid) & using:
-                used = f"{table.name}.{column.name}"
-                raise QueryError(f'cannot alter type "{found.name}" because column "{used}" uses it', "0A000")
     return found

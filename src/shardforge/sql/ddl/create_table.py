@@ -33,7 +33,8 @@ from shardforge.sql.ddl.like import STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
 from shardforge.sql.ddl.statistics import copy_statistics
 from shardforge.sql.ddl.storage_options import kept, read_options
-from shardforge.sql.types.registry import supported, type_by_oid
+from shardforge.sql.ddl.types import require_storable
+from shardforge.sql.types.registry import type_by_oid
 
 Options = dict[str, Any]
 
@@ -197,8 +198,7 @@ async def create_table_for_query(ddl: Ddl, into: Node, columns: Sequence[OutputC
         found = type_by_oid(type_oid)
         if found.kind == "p":
             raise QueryError(f'column "{column_name}" has pseudo-type {found.display}', "42P16")
-        if not supported(type_oid):
-            raise unsupported(f"type {found.display}")
+        require_storable(ddl, type_oid)
         collation = output_collation(column)
         definition.columns.append(ColumnDefinition(column_name, type_oid, column.typmod, collation=collation))
     options = read_options(into.get("options", []))

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.numbers import Keys, Numbers, renumber
+from shardforge.sql.catalog.numbers import Numbers, renumber
 from shardforge.sql.catalog.snapshot import KIND_OF, SYSTEM_SCHEMAS, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.store import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -42,7 +43,7 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
         new = numbers.descriptor(one)
         changes.append(Change(KIND_OF[type(new)], database.id, new.id, new))
         if isinstance(one, Table) and isinstance(new, Table):
-            await _copy_rows(ddl, one, new)
+            await _copy_rows(ddl, one, new, numbers)
         elif isinstance(one, Sequence) and isinstance(new, Sequence):
             position = await ddl.store.sequences.position(one)
             ddl.transaction.put(codec.sequence_key(new.storage_id), codec.encode(position), blind=True)
@@ -69,9 +70,9 @@ async def _still(ddl: Ddl, template: Database) -> CatalogSnapshot:
             locked.add(table.id)
 
 
-async def _copy_rows(ddl: Ddl, old: Table, new: Table) -> None:
+async def _copy_rows(ddl: Ddl, old: Table, new: Table, numbers: Numbers) -> None:
     """The rows and the entries of all indexes, as they are stored."""
-    keys = Keys([(old, new)])
+    keys = Keys([(old, new)], numbers)
     writer = BulkWriter(ddl, codec.Dropped(new))
     ddl.transaction.begin_statement()
     for start, end in keys.spans:

@@ -467,7 +467,7 @@ class Dependents:
                 self._of_type(domain)
         for composite in self._catalog.user_types.composites():
             for column in composite.columns if composite.id not in self._plan.types else ():
-                if found.id in type_below(column.type_oid):
+                if found.id in type_below(column.type_oid) | type_below(column.domain):
                     what = f"column {column.name} of composite {describe(self._ddl, composite)}"
                     raise QueryError(
                         f"cannot drop {because} because other objects depend on it",

@@ -25,10 +25,11 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import check_byte_order
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
 from shardforge.sql.ddl.types import type_name
-from shardforge.sql.ddl.user_types import altered_type, creation_place
+from shardforge.sql.ddl.user_types import altered_type, composites_over, creation_place
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.ruleutils import expression_text
 from shardforge.sql.types.registry import supported, type_by_oid
+from shardforge.storedtypes import is_composite
 
 _IMPOSSIBLE = {
     "CONSTR_UNIQUE": "unique constraints not possible for domains",
@@ -45,7 +46,9 @@ async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
     schema, name = creation_place(ddl, strings(node["domainname"]))
     written = type_name(ddl, node["typeName"])
     below = type_by_oid(written.oid)
-    if below.kind not in "bderm":
+    if below.kind not in "bderm" and not is_composite(written.oid):
+        if below.kind == "c":
+            raise unsupported("a domain over the row type of a table", position=position_of(node["typeName"]))
         raise QueryError(f'"{below.display}" is not a valid base type for a domain', "42804")
     if written.domain % 2:
         raise unsupported("a domain over an array of a domain")
@@ -189,19 +192,20 @@ async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, te
 # ---- rows that are there -------------------------------------------------------------------------
 
 
-def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column]]:
-    """The columns whose values are of the domain, of one made of it, or arrays of them."""
+def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]]:
+    """The columns that have values of the domain or of one made of it; whether these are elements or fields."""
     own = {d.id for d in ddl.catalog.domains() if any(part.id == domain.id for part in chain_of(d, ddl.catalog))}
+    above = composites_over(ddl, own)
     for table in sorted(ddl.catalog.tables(), key=lambda t: t.id):
         for column in table.columns:
-            if column.domain & ~1 in own and not column.dropped:
-                yield table, column
+            if not column.dropped and (column.domain & ~1 in own or column.type_oid & ~1 in above):
+                yield table, column, column.domain not in own
 
 
 async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
-    """Let a new rule hold for every row from now on; None: NOT NULL. Raises: 23514, 23502, 0A000 for an array."""
-    for found, column in list(_columns_of(ddl, domain)):
-        if column.domain % 2 and (check is None or check.validated):
+    """Let a new rule hold for every row from now on; None: NOT NULL. Raises: 23514, 23502, 0A000 inside values."""
+    for found, column, inside in list(_columns_of(ddl, domain)):
+        if inside and (check is None or check.validated):
             text = f'cannot alter type "{domain.name}" because column "{found.name}.{column.name}" uses it'
             raise QueryError(text, "0A000")
         table = await ddl.lock_exclusively(found)

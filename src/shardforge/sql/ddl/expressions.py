@@ -6,8 +6,9 @@ Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint),
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace as replace_fields
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -17,7 +18,7 @@ from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expres
 from shardforge.sql.bind.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
 from shardforge.sql.bind.collation import ordered
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.domains import domain_cast
+from shardforge.sql.bind.domains import in_domains
 from shardforge.sql.bind.environment import NameUses
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import open_row
@@ -28,6 +29,7 @@ from shardforge.sql.stored.ruleutils import cast_argument, expression_text, is_c
 from shardforge.sql.types.registry import type_by_oid
 
 BOOL, TEXT = 16, 25
+Change: TypeAlias = Callable[[Any], tree.Expression | None]
 
 
 def environment(ddl: Ddl, *, keep_conversions: bool = False) -> BindEnvironment:
@@ -52,10 +54,10 @@ def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
     return bind_table_expression(text, table, environment(ddl))
 
 
-def rewritten(ddl: Ddl, old: Table, new: Table, text: str) -> str:
-    """Stored text over `old`'s columns as text over `new`'s names."""
+def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None = None) -> str:
+    """Stored text over `old`'s columns as text over `new`'s names. `change` replaces nodes, as for `walk.rewrite`."""
     bound = bind_table_expression(text, old, environment(ddl, keep_conversions=True), as_text=True)
-    return expression_text(bound, column_names(new))
+    return expression_text(bound if change is None else walk.rewrite(bound, change), column_names(new))
 
 
 def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expression:
@@ -138,6 +140,13 @@ def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
     return expression_text(_without_implicit(expression, node), {})
 
 
+def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
+    """The text of a column's default, with the nodes that `change` gives."""
+    assert column.default is not None, "the caller has looked"
+    bound = bind_default(column.default, replace(column, typmod=-1), environment(ddl, keep_conversions=True))
+    return expression_text(walk.rewrite(bound, change), {})
+
+
 def _value_function(node: Node) -> str:
     """CURRENT_DATE and its kin, as written."""
     word = str(node["op"]).removeprefix("SVFOP_").removesuffix("_N")
@@ -180,7 +189,7 @@ def policy(ddl: Ddl, table: Table, node: Node) -> None:
 
 def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
     """A value of the type below as one of the domain, if there is one."""
-    return domain_cast(Shared(environment(ddl)), value, domain) if domain else value
+    return in_domains(Shared(environment(ddl)), value, domain)
 
 
 def _require_immutable(expression: tree.Expression, message: str) -> None:

@@ -43,6 +43,7 @@ from shardforge.sql.ddl.statement_rights import may_reference
 from shardforge.sql.execute.key_types import check_comparable
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
+from shardforge.storedtypes import COMPOSITE_OIDS
 from shardforge.turns import breathe
 
 INT8 = 20
@@ -315,6 +316,8 @@ def require_order(type_oid: int, method: str = "btree") -> None:
     """42704 (or 0A000) for a type whose values cannot be keys of such an index."""
     if can_be_key(type_oid) or (method in ("gist", "spgist", "brin") and is_shape(type_oid)):
         return
+    if type_oid in COMPOSITE_OIDS and method in ("btree", "hash"):
+        return  # as in PostgreSQL, a field without an order fails when a value is indexed
     found = type_by_oid(type_oid)
     if default_class(method, type_oid) is not None:
         raise unsupported(f"a {method} index over type {found.display}")

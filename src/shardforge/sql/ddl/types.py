@@ -21,7 +21,6 @@ from shardforge.sql.types.registry import (
     type_named,
     typmod_in,
 )
-from shardforge.storedtypes import COMPOSITE_OIDS, element_of
 
 SERIALS: Final = {
     "serial": 23,
@@ -51,15 +50,19 @@ def column_type(ddl: Ddl, node: Node, column: str) -> WrittenType:
     found = type_by_oid(oid)
     if found.kind == "p":
         raise QueryError(f'column "{column}" has pseudo-type {found.display}', "42P16")
-    row = ddl.catalog.row_type(element_of(oid) or oid)
+    require_storable(ddl, oid, position_of(node))
+    return written
+
+
+def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
+    """0A000 unless a table can have values of the type."""
+    found = type_by_oid(oid)
+    row = ddl.catalog.row_type(found.element or oid)
     if not supported(oid):
         what = f"type {found.display}" if row is None else f"a column of the row type of table {row.name}"
-        raise unsupported(what, position=position_of(node))
-    if row is not None and any(field.type_oid >= COMPOSITE_OIDS.start for field in row.columns):
-        # A stored value names the types of its fields, and a restored table's types have other oids.
-        what = "a column of a composite type that is made of others that users have made"
-        raise unsupported(what, position=position_of(node))
-    return written
+        raise unsupported(what, position=position)
+    for field in () if row is None else row.columns:
+        require_storable(ddl, field.type_oid, position)
 
 
 def type_name(ddl: Ddl, node: Node) -> WrittenType:

@@ -14,7 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, CompositeType, Domain, Enum, RangeType, Schema, UserType
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.catalog.typenames import types_below, visible_types
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import schema_for_new, split_name, strings
 from shardforge.sql.types.registry import type_by_oid, type_named
@@ -147,6 +147,15 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
 
 
 # ---- the type itself -----------------------------------------------------------------------------
+
+
+def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
+    """The composite types that have a field of one of these types, at any depth."""
+    found: set[int] = set()
+    others = {other.id: types_below(other) for other in ddl.catalog.user_types.composites()}
+    while more := [oid for oid, below in others.items() if oid not in found and below & (types | found)]:
+        found.update(more)
+    return found
 
 
 def refuse_viewed(ddl: Ddl, found: UserType, word: str, what: str) -> None:

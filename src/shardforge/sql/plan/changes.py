@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace as replace_struct
 
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
-from shardforge.sql.bind.domains import domain_cast
+from shardforge.sql.bind.domains import storable
 from shardforge.sql.bind.families import is_whole, members
 from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions_of
 from shardforge.sql.bind.scope import Shared
@@ -20,6 +20,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.nodes import Membership, Partitions, Referenced, ReferencedParts, Referencing, TableChange
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.storedtypes import COMPOSITE_OIDS
 
 
 class ChangePlanner:
@@ -160,13 +161,12 @@ class ChangePlanner:
         return Partitions(FamilyMap(table.id), (owner,), changes, attnums)
 
     def _domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
-        if not any(column.domain and not column.dropped for column in table.columns):
+        checked = [c for c in table.columns if (c.domain or c.type_oid in COMPOSITE_OIDS) and not c.dropped]
+        if not checked:
             return ()
         shared = Shared(BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT))
         return tuple(
-            (c.id, domain_cast(shared, tree.ColumnRef(row[c.id], c.type_oid, c.typmod), c.domain))
-            for c in table.columns
-            if c.domain and not c.dropped
+            (c.id, storable(shared, tree.ColumnRef(row[c.id], c.type_oid, c.typmod), c.domain)) for c in checked
         )
 
     def _schema(self, table: Table) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.domains import domain_cast
+from shardforge.sql.bind.domains import in_domains
 from shardforge.sql.bind.pathways import part_of
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Expression, OutputColumn, Param, SubscriptAssignment
@@ -43,7 +43,7 @@ def in_domain(frame: Frame, variable: Variable, value: Any) -> Any:
     if variable.rules is None:
         host = frame.host
         environment = BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
-        bound = domain_cast(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
+        bound = in_domains(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
         variable.rules = compile_expression(bound, {})
     return variable.rules((), Given(frame.context, (value,)))
 

@@ -6,16 +6,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.regtypes import lookup_reg_literal
+from shardforge.sql.bind.regtypes import lookup_reg_literal, split_name
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.view_targets import updatable_columns
 from shardforge.sql.catalog.descriptors import (
@@ -34,7 +32,7 @@ from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
-from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import extension_name, visible_types
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.comments import comment_on
@@ -62,23 +60,6 @@ from shardforge.sql.types.registry import (
 )
 from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 
-_PART: Final = re.compile(r'\s*(?:"((?:[^"]|"")*)"|([^\s".][^\s".]*))\s*(\.|$)')
-
-
-def split_name(text: str) -> list[str]:
-    """The parts of a dotted SQL name. Raises: 42602."""
-    parts: list[str] = []
-    at = 0
-    while True:
-        match = _PART.match(text, at)
-        if match is None:
-            raise QueryError("invalid name syntax", "42602")
-        quoted, bare, end = match.groups()
-        parts.append(bare.lower() if quoted is None else quoted.replace('""', '"'))
-        at = match.end()
-        if end != ".":
-            return parts
-
 
 class CatalogFunctions(SearchObjects):
     """Answers about objects, from one snapshot, under one search path."""
@@ -103,25 +84,7 @@ class CatalogFunctions(SearchObjects):
 
     def regclass_in(self, text: str) -> int:
         """The oid of the relation that a name means; '-' is 0, digits are an oid. Raises: 42P01, 3F000, 42602."""
-        if text == "-":
-            return 0
-        if text.isdigit():
-            return int(text)
-        return self._relation(text).id
-
-    def _relation(self, text: str) -> Relation:
-        parts = split_name(text)
-        if len(parts) == 3 and parts[0] == self.snapshot.database.name:
-            parts = parts[1:]
-        if len(parts) > 2:
-            raise QueryError(f"improper relation name (too many dotted names): {'.'.join(parts)}", "42601")
-        schema = parts[0] if len(parts) == 2 else None
-        if schema is not None and schema != "pg_temp" and self.snapshot.schema_by_name(schema) is None:
-            raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
-        found = self.snapshot.relation(schema, parts[-1], self.search_path)
-        if found is None:
-            raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
-        return found
+        return self._written(oids.REGCLASS, text)
 
     def regclass_out(self, oid: int) -> str:
         """The relation's name as SQL; the number for an oid that is none."""
@@ -211,6 +174,12 @@ class CatalogFunctions(SearchObjects):
         if found is None:
             raise QueryError(f"cache lookup failed for type {oid}", "XX000")
         return tuple((c.name, c.type_oid, c.typmod) for c in found.columns if not c.dropped and not c.hidden)
+
+    def declared_types(self, oid: int) -> tuple[int, ...]:
+        """The domain, or else the type, of each field of a row type; () for a type that is gone."""
+        found = self.snapshot.row_type(oid)
+        columns = () if found is None else found.columns
+        return tuple(c.domain or c.type_oid for c in columns if not c.dropped and not c.hidden)
 
     def _enum(self, oid: int) -> Enum:
         found = self.snapshot.enum_by_id(oid)
@@ -503,7 +472,10 @@ class CatalogFunctions(SearchObjects):
 
     def get_serial_sequence(self, table: str, column: str) -> str | None:
         """The sequence that a serial or identity column owns, qualified. Raises: 42P01, 42703."""
-        found = owned_sequence(self.snapshot, self._relation(table), column)
+        relation = self.snapshot.relation_by_id(self.regclass_in(table))
+        if relation is None:
+            raise QueryError(f'relation "{table}" does not exist', "42P01")
+        found = owned_sequence(self.snapshot, relation, column)
         return None if found is None else quote_qualified(*self.snapshot.qualified_name(found))
 
     # ---- descriptions ----------------------------------------------------------------------------

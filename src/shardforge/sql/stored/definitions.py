@@ -30,6 +30,7 @@ from shardforge.sql.stored.expressions import bind_stored, columns_of
 from shardforge.sql.stored.layout import laid_out
 from shardforge.sql.stored.ruleutils import expression_text, visible_names
 from shardforge.sql.stored.shown import plain_strings, without_schemas
+from shardforge.storedtypes import is_composite
 
 _COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
 _ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
@@ -97,7 +98,10 @@ class Definitions:
     def name_by_id(self, oid: int) -> str | None:
         """`name` of an oid, or None."""
         relation = self._snapshot.relation_by_id(oid)
-        return None if relation is None else self.name(relation)
+        if relation is not None:
+            return self.name(relation)
+        composite = self._snapshot.type_by_id(oid) if is_composite(oid) else None
+        return None if composite is None else self.user_type_name(composite)
 
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""

@@ -23,11 +23,11 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
-from shardforge.sql.catalog.typenames import STORED_DOMAIN, stored_cast
+from shardforge.sql.catalog.typenames import STORED_DOMAIN, stored_cast, stored_field
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
-from shardforge.storedtypes import ENUM_OIDS
+from shardforge.storedtypes import ENUM_OIDS, is_composite
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
@@ -35,6 +35,7 @@ _FUNCTION_LIKE: Final = (
     tree.Subscript,
     tree.ArrayExpr,
     tree.RowExpr,
+    tree.FieldSelect,
     tree.Coalesce,
     tree.MinMax,
     tree.NullIf,
@@ -124,6 +125,8 @@ class _Printer:
                 return quote_identifier(name) if isinstance(name, str) else quote_qualified(*name)
             case tree.Call():
                 return self._call(e)
+            case tree.FieldChecks() | tree.ArrayCast(element=tree.FieldChecks()):
+                return self.show(e.arg)
             case tree.ArrayCast(element=tree.DomainCast() as element):
                 return self._domain(e.arg, f"{STORED_DOMAIN}{element.domain}_{element.type}[]")
             case tree.Relabel() | tree.IoCast() | tree.ArrayCast() | tree.LengthCoercion():
@@ -155,9 +158,9 @@ class _Printer:
                 text = f"ARRAY[{self._list(e.elements)}]"
                 return text if e.elements else f"{text}::{format_type(e.type, -1)}"
             case tree.RowExpr():
-                return f"ROW({self._list(e.args)})"
+                return f"ROW({self._list(e.args)})" + (f"::{format_type(e.type)}" if is_composite(e.type) else "")
             case tree.FieldSelect():
-                raise unsupported("selecting a field of a record in a stored expression")
+                return self._field(e)
             case tree.Subscript():
                 return self._subscript(e)
             case tree.ScalarArrayOp():
@@ -232,6 +235,12 @@ class _Printer:
 
     def _domain(self, value: tree.Expression, name: str) -> str:
         return f"{self.show(value)}::{name}" if self._pretty else f"({self.show(value)})::{name}"
+
+    def _field(self, e: tree.FieldSelect) -> str:
+        if not is_composite(e.arg.type):
+            raise unsupported("selecting a field of a record in a stored expression")
+        row, name = self.show(e.arg), stored_field(e.arg.type, e.offset, e.type, e.typmod)
+        return f"{row if isinstance(e.arg, tree.FieldSelect) else f'({row})'}.{quote_identifier(name)}"
 
     def _boolean(self, e: tree.BoolOp) -> str:
         if e.op == "not":

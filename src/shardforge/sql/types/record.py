@@ -17,7 +17,9 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
-from shardforge.sql.types.values import Record
+from shardforge.sql.types.values import Array, Record
+from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.turns import parts
 
 _QUOTED = re.compile(r'["\\(),\s]')
 FIELD_LENGTH_MAX = 1 << 27
@@ -65,18 +67,20 @@ def _refuse_receive(data: bytes) -> Any:
     raise QueryError("input of anonymous composite types is not implemented", "0A000")
 
 
-def _sender(settings: TypeSettings) -> Send:
-    def send(value: Sequence[Any]) -> bytes:
-        parts = [struct.pack("!i", len(value))]
-        for item, oid in zip(value, field_types(value), strict=True):
-            if item is None:
-                parts.append(struct.pack("!Ii", oid, -1))
-            else:
-                data = codec(oid).send(settings)(item)
-                parts += (struct.pack("!Ii", oid, len(data)), data)
-        return b"".join(parts)
+def _binary(settings: TypeSettings, value: Sequence[Any], told: Sequence[int]) -> bytes:
+    """record_send. `told`: the type that the client is told for each field."""
+    pieces = [struct.pack("!i", len(value))]
+    for item, oid, shown in zip(value, field_types(value), told, strict=True):
+        if item is None:
+            pieces.append(struct.pack("!Ii", shown, -1))
+        else:
+            data = codec(oid).send(settings)(item)
+            pieces += (struct.pack("!Ii", shown, len(data)), data)
+    return b"".join(pieces)
 
-    return send
+
+def _sender(settings: TypeSettings) -> Send:
+    return lambda value: _binary(settings, value, field_types(value))
 
 
 def parse_record(text: str) -> list[str | None]:
@@ -145,6 +149,13 @@ def composite_fields(settings: TypeSettings, oid: int) -> tuple[tuple[str, int, 
     return found
 
 
+def _declared_types(settings: TypeSettings, oid: int) -> tuple[int, ...]:
+    """The types of a row type's fields as pg_attribute has them: domains, not the types below. () without a catalog."""
+    catalog: Any = getattr(settings, "catalog", None)
+    found: tuple[int, ...] = () if catalog is None else catalog.declared_types(oid)
+    return found
+
+
 def composite_codec(oid: int) -> Codec:
     """How values of one composite type are handled."""
 
@@ -178,17 +189,19 @@ def composite_codec(oid: int) -> Codec:
             if count != len(known):
                 raise QueryError(f"wrong number of columns: {count}, expected {len(known)}", "42804")
             at, values = 4, []
-            for number, (_, kind, _) in enumerate(known, 1):
+            for number, ((_, kind, _), declared) in enumerate(
+                zip(known, _declared_types(settings, oid), strict=True), 1
+            ):
                 if len(data) < at + 8:
                     raise cut_short()
                 sent, size = struct.unpack_from("!Ii", data, at)
                 at += 8
                 if len(data) < at + size:
                     raise cut_short()
-                if sent != kind:
+                if sent not in (declared, kind):
                     raise QueryError(
-                        f"binary data has type {sent} ({session_type(settings, sent)}) instead of expected {kind}"
-                        f" ({session_type(settings, kind)}) in record column {number}",
+                        f"binary data has type {sent} ({session_type(settings, sent)}) instead of expected {declared}"
+                        f" ({session_type(settings, declared)}) in record column {number}",
                         "42804",
                     )
                 values.append(None if size < 0 else codec(kind).receive(settings)(data[at : at + size]))
@@ -199,7 +212,14 @@ def composite_codec(oid: int) -> Codec:
 
         return receive
 
-    return Codec(oid, reader, _writer, receiver, _sender, sort_key=record_sort_key)
+    def sender(settings: TypeSettings) -> Send:
+        def send(value: Record) -> bytes:
+            declared = _declared_types(settings, oid)
+            return _binary(settings, value, declared if len(declared) == len(value) else value.types)
+
+        return send
+
+    return Codec(oid, reader, _writer, receiver, sender, sort_key=record_sort_key)
 
 
 def session_type(settings: TypeSettings, oid: int) -> str:
@@ -207,6 +227,17 @@ def session_type(settings: TypeSettings, oid: int) -> str:
     session: Any = settings
     shown: str = session.catalog.format_type(oid, None)
     return shown
+
+
+def changed_records(value: Any, oid: int, change: Callable[[Record, int], Record]) -> Any:
+    """The value with `change(record, its type)` in place of each composite value in it, the innermost first."""
+    if value is None or oid not in COMPOSITE_OIDS:
+        return value
+    if isinstance(value, Array):
+        elements = [changed_records(item, oid - 1, change) for part in parts(value.elements) for item in part]
+        return Array(tuple(elements), value.dims, value.lower)
+    fields = [changed_records(item, kind, change) for item, kind in zip(value, value.types, strict=True)]
+    return change(Record(fields, value.types, value.names), oid)
 
 
 def _identity(value: Any) -> Any:

@@ -154,6 +154,18 @@ class DomainCast:
 
 
 @dataclass(frozen=True, slots=True)
+class FieldChecks:
+    """A composite value that must have fields of the types `fields`. Each of `checks` casts a field of `Placeholder`
+    to its domain."""
+
+    arg: Expression
+    fields: tuple[int, ...]
+    checks: tuple[Expression, ...]
+    type: int
+    typmod: int = -1
+
+
+@dataclass(frozen=True, slots=True)
 class Collated:
     """COLLATE, while a statement is bound: `bind/collation.py` puts what follows from it in its place."""
 
@@ -408,6 +420,7 @@ Expression: TypeAlias = (
     | NullIf
     | ArrayExpr
     | RowExpr
+    | FieldChecks
     | FieldSelect
     | Subscript
     | SubscriptAssignment

@@ -1,4 +1,4 @@
-"""Values that become a domain's.
+"""Values that become a domain's, or a composite type's.
 
 Source: PostgreSQL 15, src/backend/utils/adt/domains.c, ExecEvalConstraintCheck (execExprInterp.c).
 """
@@ -10,6 +10,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
+from shardforge.storedtypes import kind_of
 
 
 @compiles(tree.DomainCast)
@@ -40,3 +41,33 @@ def _domain_cast(expression: tree.DomainCast, layout: Layout) -> Function:
         return value
 
     return cast
+
+
+@compiles(tree.FieldChecks)
+def _field_checks(expression: tree.FieldChecks, layout: Layout) -> Function:
+    arg = compile_expression(expression.arg, layout)
+    checks = [compile_expression(check, {}) for check in expression.checks]
+    fields = expression.fields
+
+    def checked(row: Any, ctx: Any) -> Any:
+        value = arg(row, ctx)
+        if value is not None:
+            if value.types != fields and not _fits(value, fields):
+                raise QueryError(
+                    "a composite value does not have the fields of its type",
+                    "42804",
+                    detail="The type was altered after the value was made.",
+                )
+            for check in checks:
+                check((value,), ctx)
+        return value
+
+    return checked
+
+
+def _fits(value: Any, fields: tuple[int, ...]) -> bool:
+    """Whether each field is NULL, or is stored as one of the wanted type is."""
+    return len(value) == len(fields) and all(
+        item is None or (kind_of(given) or given) == (kind_of(wanted) or wanted)
+        for item, given, wanted in zip(value, value.types, fields, strict=True)
+    )

@@ -1,0 +1,155 @@
+"""The stored pairs of tables that are restored or copied, with the new oids of `numbers`.
+
+Keys name a table and an index by eight bytes, the *place*. They are behind the letter in keys of range-sharded tables,
+behind the bucket in those of hash-sharded ones, and behind the shard key in those of tables with one. Entries of
+secondary indexes hold a row's key, which changes as well.
+A composite value names the types of its fields by their oids. PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, Span, storage_number
+from shardforge.sql.catalog.missing import missing_values
+from shardforge.sql.catalog.numbers import Numbers
+from shardforge.sql.types.record import changed_records
+from shardforge.sql.types.values import Record
+from shardforge.storage.rowcodec import RowCodec
+from shardforge.storedtypes import COMPOSITE_OIDS, kind_of
+
+
+class _Index(NamedTuple):
+    place: bytes
+    """In new keys."""
+    shard_key: Sequence[int] | None
+    """Types of the shard key's columns, for entries that hold a row's key; None: this is the primary index."""
+    row: Callable[[bytes], bytes] | None
+    """What makes a stored row into the new one; None: it stays as it is."""
+
+
+_MARKED_NULL: Final = 1
+_WIDTHS: Final = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}
+_NUMERIC_CLASSES: Final = range(1, 7)
+
+
+def _place(table: int, index: int) -> bytes:
+    return table.to_bytes(4, "big") + index.to_bytes(4, "big")
+
+
+def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
+    """What gives the fields of a row's composite values their new types; None for a table without such values."""
+    types = [oid for _, oid in table.layouts[-1]]
+    if not any(oid in COMPOSITE_OIDS for oid in types):
+        return None
+    codec = RowCodec(table.layouts, missing_values(table))
+
+    def record(value: Record, _: int) -> Record:
+        return Record(value, tuple(map(numbers.of, value.types)), value.names)
+
+    def row(data: bytes) -> bytes:
+        return codec.encode([changed_records(v, oid, record) for v, oid in zip(codec.decode(data), types, strict=True)])
+
+    return row
+
+
+class Keys:
+    """Turns stored pairs of tables into those of the same tables with new numbers."""
+
+    def __init__(self, tables: Iterable[tuple[Table, Table]], numbers: Numbers) -> None:
+        """`tables`: each as it was, and as it is to be; with the same indexes in the same order."""
+        self._indexes: dict[bytes, _Index] = {}
+        self._shard_keys: list[Sequence[int]] = []
+        self.spans: list[Span] = []
+        """Where the old keys are, in order."""
+        spans: set[Span] = set()
+        for old, new in tables:
+            row = IndexSpace(old, old.indexes[0]).place()
+            shard_key = () if row is None else tuple(row[2])
+            if shard_key and shard_key not in self._shard_keys:
+                self._shard_keys.append(shard_key)
+            for before, after in zip(old.indexes, new.indexes, strict=True):
+                place = _place(storage_number(new), after.number)
+                index = _Index(place, None, _rows(old, numbers)) if after.primary else _Index(place, shard_key, None)
+                self._indexes[_place(storage_number(old), before.number)] = index
+                spans.update(IndexSpace(old, before).whole())
+        self.spans = sorted(spans)
+
+    def __call__(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """The pairs of the tables, which come in key order or nearly; others are left out."""
+        found: list[tuple[bytes, bytes]] = []
+        indexes = self._indexes
+        last, head, index = b"", b"", None
+        for key, value in pairs:
+            letter = key[:1]
+            if letter == b"g":
+                at = self._at(key, self._shard_keys)
+                if at < 0:
+                    continue
+                index = indexes[key[at : at + 8]]
+                changed = key[:at] + index.place + key[at + 8 :]
+                last = b""
+            else:
+                width = 11 if letter == b"h" else 9
+                if key[:width] != last:
+                    last = key[:width]
+                    index = indexes.get(last[-8:])
+                    head = b"" if index is None else last[:-8] + index.place
+                if index is None:
+                    continue
+                changed = head + key[width:]
+            if index.shard_key is not None:
+                found.append((changed, self._row(value, index.shard_key)))
+            else:
+                found.append((changed, value if index.row is None else index.row(value)))
+        return found
+
+    def _row(self, key: bytes, shard_key: Sequence[int]) -> bytes:
+        """A row's key as an entry of a secondary index holds it."""
+        at = 3 if key[:1] == b"h" else 1 if key[:1] == b"r" else self._at(key, (shard_key,))
+        return key[:at] + self._indexes[key[at : at + 8]].place + key[at + 8 :]
+
+    def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
+        """Where the place is in a key that begins with a shard key of one of these types; -1: it is none of ours."""
+        for oids in shard_keys:
+            for at in _behind(key, 3, oids):
+                if key[at : at + 8] in self._indexes:
+                    return at
+        return -1
+
+
+def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
+    """Where a shard key of these types may end. Only numerics, which have two forms, leave a choice."""
+    if not oids:
+        return (at,)
+    if len(key) <= at:
+        return ()
+    if key[at] == _MARKED_NULL:
+        return _behind(key, at + 1, oids[1:])
+    kind = kind_of(oids[0])
+    if kind in ("text", "bpchar", "bytea", "citext", "hstore"):
+        return _behind(key, _end_of_escaped(key, at + 1), oids[1:])
+    ends = [at + 1 + _WIDTHS.get(kind, 8)]
+    if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # one that is no integer, or a very low one
+        ends.insert(0, _end_of_numeric(key, at + 1))
+    return [end for first in ends for end in _behind(key, first, oids[1:])]
+
+
+def _end_of_escaped(key: bytes, at: int) -> int:
+    while True:
+        at = key.find(b"\x00", at)
+        if at < 0:
+            return len(key)
+        if key[at + 1 : at + 2] == b"\x00":
+            return at + 2
+        at += 2
+
+
+def _end_of_numeric(key: bytes, at: int) -> int:
+    """Class, exponent, digits and their end, which is 0, or 255 in negative ones."""
+    if key[at] not in (2, 4):
+        return at + 1
+    end = key.find(b"\xff" if key[at] == 2 else b"\x00", at + 5)
+    return len(key) if end < 0 else end + 1
