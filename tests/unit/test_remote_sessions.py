@@ -10,7 +10,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from shardforge.server.pgwire.frontend import CANCEL_REQUEST
+from shardforge.server.pgwire.frontend import CANCEL_REQUEST, Message, MessageReader
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.remote.catalog import RemoteCatalog
 from shardforge.sql.remote.transaction import Leader, LeaderLostError
@@ -56,6 +56,27 @@ async def ready(both: Pair) -> Any:
     await client.execute("INSERT INTO t VALUES (1, 10), (2, 20), (3, 30)")
     await client.fetch("SELECT v FROM t WHERE id = 1")
     return client
+
+
+async def test_the_first_statement_may_be_long_and_come_before_the_node_has_the_definitions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    received, catch_up, feed = asyncio.Event(), RemoteCatalog.catch_up, MessageReader.feed
+
+    async def late(self: RemoteCatalog, leader: Leader) -> None:
+        await received.wait()
+        await catch_up(self, leader)
+
+    def noted(self: MessageReader, data: bytes) -> list[Message]:
+        if b"SELECT length" in data:
+            received.set()
+        return feed(self, data)
+
+    monkeypatch.setattr(RemoteCatalog, "catch_up", late)
+    monkeypatch.setattr(MessageReader, "feed", noted)
+    async with pair() as both:
+        client = await both.connect()
+        assert await client.fetchval(f"SELECT length('{'x' * 20_000}')") == 20_000
 
 
 async def test_rows_of_partitioned_tables_change_from_any_node() -> None:

@@ -151,8 +151,8 @@ async def _log_in_there(
         if news is None:  # a leader of an earlier version
             connection.join(forwarding.joined(upstream))
             return None
+        connection.start_queries()  # the leader has told the client that it is ready, so its first query may come now
         session = await remote.begin(connection.sessions, upstream, news, origin.host)
-    connection.start_queries()
     connection.sessions.telemetry.connections_total += 1
     attachment = Attachment(forwarding, origin, upstream)
     return Greeting(news.user, news.database, origin.host, session, origin, attachment)
