@@ -250,6 +250,8 @@ async def scan(
                     raise
                 (participant, low, high), overlay = router.part(first, last, reverse=reverse), {}
                 transaction.passes_gap(Gap(low, None, None))
+            if streamed is not None:
+                transaction.writes.seen_intents(overlay)
             overlay.update(own if low == start and high == end else {k: v for k, v in own.items() if low <= k < high})
             chunks = scan_span(
                 participant,

@@ -191,6 +191,13 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
     if streamed is None:
         streamed = transaction.streamed = Streamed(writes[0][0])
         coordinator.streaming.add(transaction.id)
+    for hidden in transaction.writes.all_hidden():
+        # Statements under way go on seeing what they saw: the intent that is about to be replaced, or none.
+        for part in parts(writes):
+            for key, _ in part:
+                if key in hidden and hidden[key][0] is None:
+                    earlier = streamed.wrote(key)
+                    hidden[key] = earlier, await streamed.value(coordinator, transaction.id, key) if earlier else None
     known = streamed.keys
     new = [key for part in parts(writes) for key, _ in part if key not in known]
     for part in parts(writes):

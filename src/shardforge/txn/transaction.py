@@ -190,13 +190,12 @@ class Transaction:
 
     async def get(self, key: bytes) -> bytes | None:
         """The value of `key`: own write, or as of the snapshot."""
-        values = self.writes.values
-        if values and key in values:
+        if self.writes.values or self.streamed is not None:
             seen, value = self.writes.seen(key)
             if seen:
                 return value
-        elif self._is_intent(key):
-            return await self._streamed_value(key)
+            if seen is None and self._is_intent(key):
+                return await self._streamed_value(key)
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
             self.reads.keys.add(key)
@@ -534,6 +533,10 @@ class Transaction:
             else:
                 now.participant.locks.downgrade(key, self.id, before.strength)
                 self.locks[key] = now._replace(strength=before.strength)
+
+    def undo_writes(self, savepoint: int) -> None:
+        """Undo the writes made since, and keep the locks."""
+        self.writes.undo_to(self._savepoints[savepoint][0])
 
     def release(self, savepoint: int) -> None:
         """Forget the savepoint and later ones; their writes and locks stay."""

@@ -26,8 +26,8 @@ GRANT_BYTES: Final = 1 << 20
 """So much it takes at a time, beyond what it needs."""
 
 
-Before: TypeAlias = tuple[bool, bytes | None]
-"""Whether a key had been written, and what."""
+Before: TypeAlias = tuple[bool | None, bytes | None]
+"""Whether a key had been written, and what. None: not in memory, but it may have been an intent."""
 
 
 class WriteMemory:
@@ -206,10 +206,27 @@ class WriteBuffer:
 
     # ---- what statements see ---------------------------------------------------------------------
 
-    def seen(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Whether the statement that runs now sees what was written to `key`, and what it sees of it."""
+    def seen(self, key: bytes) -> Before:
+        """What the statement that runs now sees of the writes to `key`."""
         hidden = self.hidden
-        return hidden[key] if hidden and key in hidden else (True, self.values[key])
+        if hidden and key in hidden:
+            return hidden[key]
+        return (True, self.values[key]) if key in self.values else (None, None)
+
+    def seen_intents(self, intents: dict[bytes, bytes | None]) -> None:
+        """Take back in `intents` what the statement that runs now does not see of them."""
+        hidden = self.hidden
+        if hidden:
+            for key in intents.keys() & hidden.keys():
+                existed, value = hidden[key]
+                if existed:
+                    intents[key] = value
+                elif existed is not None:
+                    del intents[key]
+
+    def all_hidden(self) -> list[dict[bytes, Before]]:
+        """`hidden` of the statement that runs now and of those around it, where these hide anything."""
+        return [hidden for hidden in (*self._around, self.hidden) if hidden]
 
     def hide(self) -> None:
         """What is written from now on is not for the statement that runs now, but for those of its functions."""
@@ -226,7 +243,7 @@ class WriteBuffer:
         self.hidden = self._around.pop()
 
     def _remember(self, key: bytes) -> None:
-        before = key in self.values, self.values.get(key)
+        before: Before = (True, self.values[key]) if key in self.values else (None, None)
         for hidden in self._around:
             hidden.setdefault(key, before)
         if self.hidden is not None:
