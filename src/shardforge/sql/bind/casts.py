@@ -35,7 +35,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.interval_text import FULL_RANGE, parse_interval
 from shardforge.sql.types.record import check_count, parse_record
 from shardforge.sql.types.registry import (
     UNNAMED,
@@ -104,11 +103,8 @@ def _literal(shared: Shared, const: Const, target: int, typmod: int, location: i
     try:
         if target in REG_TYPES:
             value = lookup_reg_literal(shared, target, const.value)
-        elif target == oids.INTERVAL and typmod >= 0:
-            one_sign = shared.env.settings.intervalstyle == "sql_standard"
-            value = parse_interval(const.value, typmod >> 16 & FULL_RANGE, one_sign=one_sign)
         else:
-            value = input_function(target, shared.env.settings)(const.value)
+            value = input_function(target, shared.env.settings, typmod)(const.value)
         if shared.env.names is not None:
             _note_literal(shared.env.names, const, target, value)
     except DatabaseError as error:

@@ -211,7 +211,7 @@ class TextReader:
         if oid in self._enums:
             read = self._enums[oid].__getitem__
         else:
-            read = input_function(oid, self._settings)
+            read = input_function(oid, self._settings, column.typmod)
         fit = coercion(oid, column.typmod, explicit=False)
         found: list[Any] = []
         try:

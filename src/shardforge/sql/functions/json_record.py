@@ -89,7 +89,7 @@ class _Reader:
         self.fields = _readers(settings, oid) if types.is_row_type(oid) else None
         self.is_array = types.is_array(oid)
         self.is_json = oid in (oids.JSON, oids.JSONB)
-        self.input = types.input_function(oid, settings)
+        self.input = types.input_function(oid, settings, column.typmod)
         self.element = _Reader(Column(column.name, found.element, column.typmod), settings) if self.is_array else None
 
     def read(self, item: _Item | None) -> Any:

@@ -275,6 +275,6 @@ def _reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
     if form.binary:
         read: Reader = checked(receive_function(column.type_oid, settings))
     else:
-        read = input_function(column.type_oid, settings)
+        read = input_function(column.type_oid, settings, column.typmod)
     fit = coercion(column.type_oid, column.typmod, explicit=False)
     return read if fit is None else lambda field: fit(read(field))

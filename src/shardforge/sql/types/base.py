@@ -95,6 +95,8 @@ class Codec:
     display: Callable[[int], str] | None = None
     delimiter: str = ","
     """What stands between such values in the text of an array."""
+    modified_input: Callable[[TypeSettings, int], Input] | None = None
+    """`input` under a typmod, for types whose texts mean something else then."""
 
 
 def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[..., Any]]:

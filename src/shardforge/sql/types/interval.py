@@ -12,6 +12,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, TypeSettings, plain, unpacker
 from shardforge.sql.types.interval_styles import STYLES
 from shardforge.sql.types.interval_text import (
+    FULL_RANGE,
     apply_interval_typmod,
     format_interval,
     interval_total,
@@ -23,6 +24,11 @@ from shardforge.sql.types.values import Interval
 
 _BINARY = struct.Struct(">qii")
 _unpack = unpacker(">qii")
+
+
+def _reader_of_fields(settings: TypeSettings, typmod: int) -> Callable[[str], Interval]:
+    fields, one_sign = typmod >> 16 & FULL_RANGE, settings.intervalstyle == "sql_standard"
+    return lambda text: parse_interval(text, fields, one_sign=one_sign)
 
 
 def interval_reader(settings: TypeSettings) -> Callable[[str], Interval]:
@@ -55,6 +61,7 @@ CODECS: tuple[Codec, ...] = (
     Codec(
         oids.INTERVAL,
         input=interval_reader,
+        modified_input=_reader_of_fields,
         output=_output,
         receive=plain(receive_interval),
         send=plain(send_interval),

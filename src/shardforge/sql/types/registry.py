@@ -296,9 +296,15 @@ def supported(oid: int) -> bool:
     return oid in _HOME or own or (is_array(oid) and supported(found.element))
 
 
-def input_function(oid: int, settings: TypeSettings) -> Input:
-    """Text to value; the function raises 22P02, 22003, 22007 or 22008 in PostgreSQL's words."""
-    return codec(oid).input(settings)
+def input_function(oid: int, settings: TypeSettings, typmod: int = -1) -> Input:
+    """Text to value; the function raises 22P02, 22003, 22007 or 22008 in PostgreSQL's words.
+
+    `typmod` counts only where it changes what a text means: `3` is three years for `interval year`.
+    """
+    found = codec(oid)
+    if typmod >= 0 and found.modified_input is not None:
+        return found.modified_input(settings, typmod)
+    return found.input(settings)
 
 
 def output_function(oid: int, settings: TypeSettings) -> Output:
