@@ -278,6 +278,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         row.proisstrict,
         row.proname,
         spread=arguments.variadic and row.provariadic == oids.ANY,
+        variadic=row.oid >= FIRST_USER_OID and (arguments.variadic or row.provariadic != 0),
     )
 
 

@@ -209,7 +209,7 @@ class _Printer:
         elif e.proc >= FIRST_USER_OID:
             name = f"{STORED_ROUTINE}{e.proc}_{e.type}"
         arguments = [self.show(item) for item in e.args]
-        if e.spread:
+        if e.spread or e.variadic:
             arguments[-1] = f"VARIADIC {arguments[-1]}"
         elif row is not None and row.provariadic not in (0, ANY) and arguments:
             arguments[-1] = self._variadic(e, row)

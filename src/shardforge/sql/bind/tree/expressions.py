@@ -63,6 +63,8 @@ class Call:
     """The column definition list of a function returning record: (name, type, typmod)."""
     spread: bool = False
     """Whether the last argument is an array that holds the arguments of a VARIADIC "any" function."""
+    variadic: bool = False
+    """Whether the last argument is the array of a VARIADIC parameter, in a function of the database's own."""
     collation: str = ""
     """What texts have in the body of a function of the database's own: that of the arguments, if it has a language."""
 
