@@ -12,5 +12,6 @@ concurrently      an index built while clients write
 from shardforge.sql.ddl.context import DdlContext
 from shardforge.sql.ddl.dispatch import create_table_for_query, execute_ddl
 from shardforge.sql.ddl.large_objects import remove_large_object_comment
+from shardforge.sql.ddl.truncate import empty_at_commit
 
-__all__ = ["DdlContext", "create_table_for_query", "execute_ddl", "remove_large_object_comment"]
+__all__ = ["DdlContext", "create_table_for_query", "empty_at_commit", "execute_ddl", "remove_large_object_comment"]

@@ -323,7 +323,8 @@ def _check_replacement(old: Routine, new: Routine) -> None:
 # ---- finding -------------------------------------------------------------------------------------
 
 
-def _candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
+def candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
+    """The routines of a name in the schema, or else in those of the search path."""
     path = ddl.search_path if schema is None else (schema,)
     for entry in path:
         own = ddl.search_path[0] if entry == "pg_temp" and ddl.search_path else entry
@@ -338,7 +339,7 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
     names = strings(target["objname"])
     schema, name = split_name(ddl, names)
     word = _WORDS[kind]
-    found = list(_candidates(ddl, schema, name))
+    found = list(candidates(ddl, schema, name))
     if target.get("args_unspecified"):
         text, absent = f'could not find a {word} named "{name}"', f"{word} {'.'.join(names)}() does not exist"
         if len(found) > 1:

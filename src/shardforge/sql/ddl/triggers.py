@@ -26,6 +26,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
 from shardforge.sql.ddl.partitions import pass_on
+from shardforge.sql.ddl.routines import candidates
 from shardforge.sql.parse import deparse_expression, parse_expression
 from shardforge.sql.pgdata import extension_of
 from shardforge.sql.stored.ruleutils import expression_text
@@ -60,13 +61,11 @@ def _as_table(relation: Table | View) -> Table:
 def _function(ddl: Ddl, names: list[str]) -> Routine:
     """The function without parameters that a trigger calls. Raises: 42883, 42P17."""
     schema, name = split_name(ddl, names)
-    for entry in ddl.search_path if schema is None else (schema,):
-        known = ddl.catalog.schema_by_name(entry)
-        for routine, _ in ddl.catalog.routines.named(name):
-            if known is not None and routine.schema_id == known.id and not inputs(routine):
-                if routine.result_type != oids.TRIGGER:
-                    raise QueryError(f"function {name} must return type trigger", "42P17")
-                return routine
+    for routine in candidates(ddl, schema, name):
+        if not inputs(routine):
+            if routine.result_type != oids.TRIGGER:
+                raise QueryError(f"function {name} must return type trigger", "42P17")
+            return routine
     own = trigger_function(name)
     if own is not None:
         brought = extension_of(own.id)

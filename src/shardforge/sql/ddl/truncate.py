@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.families import children_of
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.context import Ddl, DdlContext, Node
 from shardforge.sql.ddl.dependencies import visible_name
 from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.partitions import lineage
@@ -91,6 +91,12 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
             await _partitions(ddl, found, other)
             waiting += [table for oid, table in found.items() if oid not in tables]
             tables |= found
+
+
+async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
+    """ON COMMIT DELETE ROWS: of this table alone, and without its triggers."""
+    ddl = Ddl(ctx)
+    await empty(ddl, await ddl.lock_exclusively(table))
 
 
 async def empty(ddl: Ddl, table: Table) -> Table:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.parse import parse
 from shardforge.sql.session import commit_key, temporary
 from shardforge.sql.session.ddl_context import SessionDdl
@@ -56,22 +57,41 @@ async def _obey(session: Session, transaction: Transaction, schema_name: str) ->
     assert schema is not None, "asked only when there is one"
     tables = [t for t in catalog.relations_of_schema(schema.id) if isinstance(t, Table) and t.on_commit]
     for table in tables:
+        if table.on_commit == "delete":
+            _check_references(session, table)
+    for table in tables:
         name = quote_qualified(schema_name, table.name)
         if table.on_commit == "drop":
             await _run_ddl(session, transaction, f"DROP TABLE IF EXISTS {name} CASCADE")
         elif not locks.holds(session.lock_owner, table.id, TableLockMode.ROW_EXCLUSIVE):
             continue  # nothing was written
-        elif table.referenced_by or table.rules or transaction.writes.large:
-            await _run_ddl(session, transaction, f"TRUNCATE {name} CASCADE")
+        elif session.catalog.table_by_id(table.id) is None or table.partitioning is not None:
+            continue  # it went with its parent, or has no rows of its own
+        elif table.referenced_by or table.rules or table.triggers or table.row_security or transaction.writes.large:
+            transaction.begin_statement()
+            await empty_at_commit(_LastDdl(session, transaction), table)
         else:
             # Unlike TRUNCATE, this changes no descriptor: plans stay valid from transaction to transaction.
-            prepared = session.prepare(f"DELETE FROM {name}")
+            prepared = session.prepare(f"DELETE FROM ONLY {name}")
             assert prepared is not None, "a statement"
             assert prepared.executable is not None, "a DELETE is planned"
             context = session.context()
             context.transaction = transaction
             transaction.begin_statement()
             await prepared.executable.run(context, ())
+
+
+def _check_references(session: Session, table: Table) -> None:
+    """Raise 0A000 when a table that keeps its rows refers to this one, which loses them."""
+    for oid in table.referenced_by:
+        other = session.catalog.table_by_id(oid)
+        if other is not None and other.on_commit != "delete":
+            raise QueryError(
+                "unsupported ON COMMIT and foreign key combination",
+                "0A000",
+                detail=f'Table "{other.name}" references "{table.name}", '
+                "but they do not have the same ON COMMIT setting.",
+            )
 
 
 async def _run_ddl(session: Session, transaction: Transaction, text: str) -> None:
