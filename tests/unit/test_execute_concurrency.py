@@ -11,6 +11,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
+from tests.peers import until
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
 
@@ -378,3 +379,33 @@ async def test_a_merge_that_waited_sees_the_rows_as_they_are_now(a: Session, b: 
     await run(a, "commit")
     await waiting
     assert await run(b, "select id, v from acc where id <= 3 order by id") == [(1, 6), (2, 9), (3, 1)]
+
+
+NOTED = (
+    "create table many (id int primary key, v int)",
+    "insert into many select g, 0 from generate_series(1, 1500) g",
+    "create table noted (id int)",
+    "create function note(int) returns bool language sql as 'insert into noted values ($1) returning true'",
+)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "insert into noted select id from many for update",
+        "insert into noted select id from many where note(-id) for update",
+        "select note(id) from many for update",
+        "update many set v = 2 where note(id)",
+        "with i as (insert into noted select id from many returning 1) update many set v = (select count(*) from i)",
+    ],
+)
+@given_by(play, *NOTED)
+async def test_a_statement_that_begins_again_writes_once(a: Session, b: Session, *, statement: str) -> None:
+    await run(a, "begin")
+    await run(a, "update many set v = 1 where id = 1500")
+    waiting = asyncio.create_task(run(b, statement))
+    await until(lambda: len(a.instance.store.coordinator.waits) > 0)
+    await run(a, "commit")
+    await waiting
+    assert await run(b, "select count(*) from noted where id > 0") == [(1500,)]
+    assert await run(b, "select id from noted group by id having count(*) > 1") == []

@@ -275,3 +275,37 @@ async def test_memory_holds_a_place_for_each_key_only(node: Node) -> None:
     assert 0 < memory.used < 4_000_000
     await run(session, "COMMIT")
     await at_rest(node)
+
+
+FUNCTIONS = (
+    "CREATE FUNCTION total() RETURNS numeric STABLE LANGUAGE sql AS 'SELECT count(*) + sum(length(b)) FROM t'",
+    "CREATE FUNCTION text_of(int) RETURNS text STABLE LANGUAGE sql AS 'SELECT b FROM t WHERE a = $1'",
+    f"""CREATE FUNCTION changed() RETURNS text LANGUAGE sql AS $$
+        UPDATE t SET b = b || '!'; DELETE FROM t WHERE a = 2;
+        INSERT INTO t SELECT g, 'new', -g FROM generate_series({ROWS + 1}, {ROWS + 500}) g; SELECT text_of(1) $$""",
+)
+
+
+@pytest.mark.parametrize("filled", [("BEGIN", FILL), (FILL, "BEGIN")], ids=["as intents", "committed"])
+@given_by(on_node)
+async def test_a_statement_does_not_see_the_intents_that_its_functions_make(
+    node: Node, *, filled: tuple[str, ...]
+) -> None:
+    session = session_of(node)
+    for statement in (*FUNCTIONS, *filled):
+        await run(session, statement)
+    [(before,)] = await run(session, "SELECT total()")
+    seen = await run(session, f"SELECT changed(), total(), text_of(1), text_of(2), text_of({ROWS + 1})")
+    assert seen == [("x1!", before, "x1", "x2", None)]
+    assert await run(session, f"SELECT text_of(1), text_of(2), text_of({ROWS + 1})") == [("x1!", None, "new")]
+
+
+@given_by(on_node)
+async def test_stable_functions_do_not_see_the_intents_of_their_statement(node: Node) -> None:
+    session = session_of(node)
+    for statement in (*FUNCTIONS, FILL, "BEGIN"):
+        await run(session, statement)
+    for mark in ("?", "??"):
+        await run(session, "UPDATE t SET b = text_of(1) || '?'")
+        assert intents(node) >= ROWS
+        assert await run(session, "SELECT DISTINCT b FROM t") == [(f"x1{mark}",)]

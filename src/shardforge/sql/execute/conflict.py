@@ -86,17 +86,13 @@ class Conflict:
         ]
         taken = await self._taken([key for each in wanted for key in each], run)
         done: list[tuple[Row, Row]] = []
-        touched: set[bytes] = set()
+        touched: set[bytes] = run.memo.setdefault(self, set()) if self._updates else set()
         inserted: set[bytes] = set()
-        for row, source, key, found, own in zip(rows, sources, keys, entries, wanted, strict=True):
+        for row, source, key, own in zip(rows, sources, keys, wanted, strict=True):
             if done and (self._updates or not inserted.isdisjoint(own)):
                 taken = await self._taken(own, run)
             existing = self._existing(key, own, taken)
             if existing is None:
-                if run.pending is not None and self._proposed_before(key, found, run):
-                    if self._updates:
-                        raise _affected_twice()
-                    continue
                 if await self._excluded(row, run):
                     continue
                 await target.insert([row], run)
@@ -104,19 +100,26 @@ class Conflict:
                 inserted.update(own)
                 done.append((row, (*source, 0)))
             elif self._updates:
-                if existing in touched:
+                if existing in touched or existing in (run.written or ()):
                     raise _affected_twice()
-                touched.add(existing)
                 updated = await self._update(existing, row, run)
                 if updated is not None:
+                    touched.add(target.writer.row_key(updated))
                     done.append((updated, (*source, 1)))
         return done
 
     async def _excluded(self, row: Row, run: Run) -> bool:
-        for exclusion in self._exclusions:
-            if await exclusion.excludes(row, run):
-                return True
-        return False
+        if not self._exclusions:
+            return False
+        writes = run.transaction.writes
+        writes.enter()  # the statement's own rows exclude too, though it does not see them
+        try:
+            for exclusion in self._exclusions:
+                if await exclusion.excludes(row, run):
+                    return True
+            return False
+        finally:
+            writes.leave()
 
     def _meant(self, run: Run) -> list[IndexWriter]:
         """The arbiters among the partial indexes that are named by parameters. Raises: 42P10."""
@@ -128,11 +131,6 @@ class Conflict:
         if not found and not self._primary:
             raise QueryError(NO_ARBITER, "42P10")
         return found
-
-    def _proposed_before(self, key: bytes, entries: Sequence[Entry], run: Run) -> bool:
-        assert run.pending is not None, "asked only while writes are kept back"
-        inserted = run.pending.inserted
-        return (self._primary and key in inserted) or any(e.key in inserted for e in entries)
 
     async def _taken(self, keys: Sequence[bytes], run: Run) -> dict[bytes, bytes]:
         """Lock what is free of the keys, and for DO UPDATE what is not; what is stored under the latter."""

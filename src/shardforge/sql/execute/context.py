@@ -158,11 +158,11 @@ class Run:
         "memory",
         "outer",
         "params",
-        "pending",
         "seen",
         "seen_max",
         "transaction",
         "work",
+        "written",
     )
 
     def __init__(self, context: ExecContext, params: Sequence[Any]) -> None:
@@ -185,36 +185,28 @@ class Run:
         """Told once when there are more. Raises ManyRowsError, or nothing."""
         self.account = Account(self)
         """What is kept to the end of the statement."""
-        self.pending: PendingWrites | None = None
+        self.written: set[bytes] | None = None
+        """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
         self.failed: int | None = None
         """Which of the rows being inserted the error is about."""
         self.after: list[DeferredCheck] = []
         """Foreign keys to check and to follow when the statement has made its changes."""
 
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
-        """Write, now or when the statement has read everything."""
-        if self.pending is None:
-            self.transaction.put(key, value, blind=blind)
-        else:
-            self.pending.operations.append((key, value, blind))
+        """Write a key."""
+        if self.written is not None:
+            self.written.add(key)
+        self.transaction.put(key, value, blind=blind)
 
     def delete(self, key: bytes, *, blind: bool = False) -> None:
-        """Delete, now or when the statement has read everything."""
-        if self.pending is None:
-            self.transaction.delete(key, blind=blind)
-        else:
-            self.pending.operations.append((key, None, blind))
+        """Delete a key."""
+        if self.written is not None:
+            self.written.add(key)
+        self.transaction.delete(key, blind=blind)
 
     async def finish(self) -> None:
-        """The end of the statement: kept-back writes, then foreign keys until nothing is left to do."""
-        self.transaction.writes.hidden = None
-        if self.pending is not None:
-            pending, self.pending = self.pending, None
-            for key, value, blind in pending.operations:
-                if value is None:
-                    self.transaction.delete(key, blind=blind)
-                else:
-                    self.transaction.put(key, value, blind=blind)
+        """The end of the statement: its writes can be seen, and foreign keys are followed until nothing is left."""
+        self.transaction.writes.hidden = self.written = None
         if self.after and self.transaction.isolation is Isolation.READ_COMMITTED:
             self.transaction.begin_statement()
         while self.after:
@@ -325,18 +317,3 @@ class Account:
 def size_of(row: Sequence[Any]) -> int:
     """About the memory of one row, its values included."""
     return getsizeof(row) + sum(map(getsizeof, row))
-
-
-class PendingWrites:
-    """Changes of data-modifying CTEs, kept back until the statement has read all that it reads.
-
-    All parts of a statement see the same snapshot, without each other's changes.
-    """
-
-    __slots__ = ("inserted", "operations")
-
-    def __init__(self) -> None:
-        self.operations: list[tuple[bytes, bytes | None, bool]] = []
-        """(key, value or None, blind)."""
-        self.inserted: set[bytes] = set()
-        """Row keys and unique index keys that the statement adds."""

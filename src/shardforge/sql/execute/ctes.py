@@ -1,14 +1,15 @@
 """WITH: queries whose rows are kept for the rest of the statement, recursive ones, and changes among them.
 
-A query is run when it is first needed; a change is run always, and before the body, but its writes are kept back until
-the body has read all it reads: every part of a statement sees the same snapshot.
+Each is run when it is first needed. A change that nobody has needed is run when the rest of the statement is done. Its
+writes are hidden from the statement's reads (`WriteBuffer.hide`): every part of a statement sees the same snapshot.
+Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack, aclosing
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
@@ -17,6 +18,11 @@ from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
+
+T = TypeVar("T")
+
+_CHANGES: Final = "changes in WITH"
+"""In `Run.memo`: the names of these, and the accounts of the queries beside them, which last to the statement's end."""
 
 
 class CteOperator(NamedTuple):
@@ -37,22 +43,36 @@ class With(Operator):
         super().__init__(body.columns)
         self._body = body
         self._ctes = ctes
+        self._changes = [cte.name for cte in ctes if cte.modifies]
         self._inner = inner
         """All operators below."""
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         with ExitStack() as accounts:
+            kept = accounts
+            if self._changes:
+                changes, kept = run.memo[_CHANGES]
+                changes += self._changes
             for cte in self._ctes:
-                run.memo[cte.name] = cte, accounts.enter_context(Account(run))
+                run.memo[cte.name] = cte, kept.enter_context(Account(run))
                 run.ctes.pop(cte.name, None)
             for operator in self._inner:  # what they remember is of the CTEs as they were for another outer row
                 run.memo.pop(operator, None)
-            for cte in self._ctes:
-                if cte.modifies:
-                    await rows_of(run, cte.name)
             async with aclosing(self._body.batches(run, goal)) as source:
                 async for batch in source:
                     yield batch
+
+
+async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
+    """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
+    changes: list[int] = []
+    run.written = set()
+    with ExitStack() as accounts:
+        run.memo[_CHANGES] = changes, accounts
+        result = await work(run)
+        for name in reversed(changes):
+            await rows_of(run, name)
+    return result
 
 
 async def rows_of(run: Run, name: int) -> Iterable[list[Row]]:

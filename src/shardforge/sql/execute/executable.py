@@ -2,20 +2,22 @@
 
 `run` collects, `stream` hands out batches as they come; `point` and `one_row` are the ways of statements about one row
 by its primary key, which seldom have to wait. A statement that meets a row changed since its snapshot
-begins again with a new one (see `locking`), before it has written or handed out anything.
+begins again with a new one (see `locking`), before it has handed out anything. Most have written nothing by then; the
+others take back what they have done (`precautions`).
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
-from shardforge.sql.execute.context import NO_LIMIT, ExecContext, ManyRowsError, PendingWrites, Row, Run, portions
+from shardforge.sql.execute.context import NO_LIMIT, ExecContext, ManyRowsError, Row, Run, portions
+from shardforge.sql.execute.ctes import with_changes
 from shardforge.sql.execute.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.fewrows import FewRows, few_rows
 from shardforge.sql.execute.firstlock import FirstLock
@@ -26,9 +28,15 @@ from shardforge.sql.execute.locking import Restart
 from shardforge.sql.execute.onerow import OneRow
 from shardforge.sql.execute.operators import Change, chunks
 from shardforge.sql.execute.point import PointRead, point_read
+from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.execute.triggers import BEGUN
-from shardforge.sql.plan import Plan, nodes
+from shardforge.sql.plan import Plan
 from shardforge.txn.loaded import Source
+
+T = TypeVar("T")
+
+_ATTEMPT: Final = "\0attempt"
+"""The name of the savepoint before a statement that may begin again. No statement can write it."""
 
 __all__ = ["Executable", "Rows", "compile_plan"]
 
@@ -47,10 +55,7 @@ class Executable:
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self._root = Compiler().compile(plan.root)
-        self._keeps_back = any(map(_reads_after_writing, _all_nodes(plan.root)))
-        if isinstance(self._root, Change) and self._root.acts:  # what it writes is hidden from itself
-            self._keeps_back = any(isinstance(node, nodes.With) for node in _all_nodes(plan.root))
-        self._locks = any(isinstance(node, nodes.LockRows) for node in _all_nodes(plan.root))
+        self._precautions = precautions_for(plan.root)
         self.point: PointRead | None = None
         """The way of a query for one row by its primary key."""
         self.short: PointRead | FewRows | None = None
@@ -65,7 +70,7 @@ class Executable:
             if isinstance(self._root, Change):
                 self.one_row = self._root.one_row
                 self.first_lock = self._root.first_lock
-        simple = self.point is None and not self._locks and not self._keeps_back
+        simple = self.point is None and not self._precautions.collects
         self._query = plan.query if simple else None
         """What columns may answer."""
         self._was_large = False
@@ -94,22 +99,44 @@ class Executable:
     async def _change(self, root: Change, context: ExecContext, params: Sequence[Any]) -> Rows:
         assert context.transaction is not None, "a change is in a transaction"
         await context.transaction.stream()
+        count, rows = await self._whole(root.change, context, params)
+        return Rows(count, rows)
+
+    async def _whole(self, work: Callable[[Run], Awaitable[T]], context: ExecContext, params: Sequence[Any]) -> T:
+        """Run a statement that may have to begin again, to its end."""
+        if self._precautions.undoes:
+            savepoints = context.session.savepoints
+            savepoints.begin(_ATTEMPT)
+            try:
+                run, result = await self._attempts(work, context, params)
+            finally:
+                savepoints.release(_ATTEMPT)
+        else:
+            run, result = await self._attempts(work, context, params)
+        if run.after or self._precautions.hides:
+            await run.finish()
+        return result
+
+    async def _attempts(
+        self, work: Callable[[Run], Awaitable[T]], context: ExecContext, params: Sequence[Any]
+    ) -> tuple[Run, T]:
+        """The first run that meets no changed row, and what it gave."""
+        precautions = self._precautions
         begun: Any = None
         while True:
             run = Run(context, params)
-            if self._keeps_back:
-                run.pending = PendingWrites()
+            if precautions.hides:
+                run.transaction.writes.hide()
             if begun is not None:
                 run.memo[BEGUN] = begun
             try:
-                count, rows = await root.change(run)
+                return run, await (with_changes(work, run) if precautions.changes_in_with else work(run))
             except Restart:
                 run.transaction.begin_statement()
-                begun = run.memo.get(BEGUN)
-                continue
-            if run.after or run.pending is not None:
-                await run.finish()
-            return Rows(count, rows)
+                if precautions.undoes:
+                    context.session.savepoints.undo_keeping_locks(_ATTEMPT)
+                else:
+                    begun = run.memo.get(BEGUN)
 
     def check(self, params: Sequence[Any]) -> None:
         """Raise what running it with these parameters fails with in any case."""
@@ -130,8 +157,8 @@ class Executable:
             for batch in chunks(changed.rows):
                 yield batch
             return
-        if self._locks or self._keeps_back:
-            for batch in chunks(await self._collected(context, params)):
+        if self._precautions.collects:
+            for batch in chunks(await self._whole(root.all_rows, context, params)):
                 yield batch
             return
         run = Run(context, params)
@@ -185,20 +212,6 @@ class Executable:
         async with aclosing(self._root.batches(Run(context, params))) as batches:
             async for batch in batches:
                 yield batch
-
-    async def _collected(self, context: ExecContext, params: Sequence[Any]) -> list[Row]:
-        """All rows of a query that may have to begin again."""
-        while True:
-            run = Run(context, params)
-            if self._keeps_back:
-                run.pending = PendingWrites()
-            try:
-                rows = await self._root.all_rows(run)
-                await run.finish()
-            except Restart:
-                run.transaction.begin_statement()
-            else:
-                return rows
 
     async def begin_rows(self, context: ExecContext) -> Run | None:
         """A COPY begins: what all its rows run in, where triggers fire for the whole statement."""
@@ -302,7 +315,7 @@ class Executable:
         measured = Executable.__new__(Executable)
         measured.plan = self.plan
         measured._root = Compiler(counters.wrap).compile(self.plan.root)
-        measured._keeps_back, measured._locks = self._keeps_back, self._locks
+        measured._precautions = self._precautions
         measured.point, measured.one_row, measured._query = None, None, None
         async with aclosing(measured.stream(context, params)) as batches:
             async for _ in batches:
@@ -314,24 +327,6 @@ class Executable:
         if self._query is None or context.large is None:
             return []
         return context.large.explain(self._query, Run(context, params))
-
-
-def _reads_after_writing(node: nodes.Node) -> bool:
-    """Whether other parts of the statement may read what this one has changed: its writes must wait for them."""
-    if isinstance(node, nodes.Merge):
-        return True
-    if isinstance(node, nodes.With):
-        return any(cte.modifies for cte in node.ctes)
-    if isinstance(node, nodes.Insert) and node.resolution is not None:
-        return True
-    return isinstance(node, nodes.Modification) and node.returning is not None
-
-
-def _all_nodes(node: nodes.Node) -> list[nodes.Node]:
-    found = [node]
-    for child in nodes.children(node):
-        found += _all_nodes(child)
-    return found
 
 
 def compile_plan(plan: Plan) -> Executable:

@@ -181,7 +181,10 @@ class Insert(Change):
         self._returning = Returning(node, layout, compiler, self.target) if statement.returning is not None else None
         self.fires = self._maker.fires
         self.acts = acts((node.source, statement.defaults))
-        self._keep_apart = not self.acts and any(reads_table(node.source, oid) for oid in tables_of(node.change))
+        self._keep_apart = not self.acts and (
+            any(reads_table(node.source, oid) for oid in tables_of(node.change))
+            or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
+        )
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         if single is not None:
             if node.change.partitions is None:
@@ -206,7 +209,7 @@ class Insert(Change):
 
     async def _sources(self, run: Run) -> Batches:
         if self._keep_apart:
-            # Rows that this statement adds must not turn up in what it reads.
+            # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.
             with Account(run) as account:
                 kept = KeptRows(account)
                 async with aclosing(self._source.batches(run)) as source:

@@ -61,7 +61,7 @@ class Target:
         if not numbered:
             wanted = keys + wanted
         taken = await self.taken(wanted, run) if wanted else {}
-        new: set[bytes] = set() if run.pending is None else run.pending.inserted
+        new: set[bytes] = set()
         encode, put = writer.encode, run.put
         for offset, (row, key, found) in enumerate(zip(rows, keys, entries, strict=True)):
             if not numbered:
@@ -206,7 +206,7 @@ class Target:
         gone = renamed + [key for key, locked in removed.items() if locked]
         wanted = [key for key, _ in new_keys] + [e.key for e, _, _ in added if e.unique]
         taken = await self.taken(list(dict.fromkeys([*gone, *wanted])), run)
-        new: set[bytes] = set() if run.pending is None else run.pending.inserted
+        new: set[bytes] = set()
         for key, row in new_keys:
             if (taken.get(key) is not None and key not in removed) or key in new:
                 raise unique_violation(self.change, self.writer, self.table.indexes[0], row, run)

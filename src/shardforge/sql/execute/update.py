@@ -80,7 +80,7 @@ class LockedSource:
             return await self._known(self.scan, run)
         found: dict[bytes, Row] = {}
         for rows in portions(await self._source.all_rows(run)):
-            for row in rows:
+            for row in self._not_written(rows, run):
                 found.setdefault(row[self._key], row)
             await run.changed(len(rows))
         keys = list(found)
@@ -137,12 +137,17 @@ class LockedSource:
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Those of the rows that are there, locked. Raises: Restart."""
-        found = {row[self._key]: row for row in rows}
+        found = {row[self._key]: row for row in self._not_written(rows, run)}
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.BLOCK)
         if any(lock.changed for lock in held):
             raise Restart
         self._check_untouched(found, run)
         return {lock.key: found[lock.key] for lock in held if lock.value is not None}
+
+    def _not_written(self, rows: Sequence[Row], run: Run) -> Sequence[Row]:
+        """Without the rows that another change of the statement has had: a row changes once."""
+        written = run.written
+        return [row for row in rows if row[self._key] not in written] if written else rows
 
     def _check_untouched(self, keys: Iterable[bytes], run: Run) -> None:
         """Raise 27000 when a function of the condition has changed a row."""
@@ -153,6 +158,8 @@ class LockedSource:
     async def _known(self, scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
         """Lock first, then read what is there."""
         keys = scan.access.keys((), run)
+        if run.written:
+            keys = [key for key in keys if key not in run.written]
         transaction, strength = run.transaction, self._strength
         alone = transaction.lock_now(keys[0], strength) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.BLOCK)

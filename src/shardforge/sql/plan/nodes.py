@@ -514,6 +514,14 @@ class Merge(Node):
     changing: tuple[int, ...]
 
 
+def all_below(node: Node) -> list[Node]:
+    """The node and all below it."""
+    found = [node]
+    for one in found:
+        found += children(one)
+    return found
+
+
 def children(node: Any) -> tuple[Node, ...]:
     """The nodes right below, in the order of EXPLAIN."""
     match node:

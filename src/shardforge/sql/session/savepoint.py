@@ -87,10 +87,7 @@ class Savepoints:
         transaction = session.open_transaction
         assert transaction is not None, "a savepoint begins one"
         transaction.rollback_to(savepoint.mark)
-        session.settings.rollback_to(savepoint.settings)
-        session.overlay = savepoint.overlay
-        session.context().deferral.rollback_to(savepoint.deferral)
-        session.channels.rollback_to(savepoint.channels)
+        self._restore(savepoint)
         session.advisory.rollback_to(savepoint.advisory)
         session.large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
@@ -98,6 +95,19 @@ class Savepoints:
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()
+
+    def undo_keeping_locks(self, name: str) -> None:
+        """Undo what has been done since, for a statement that begins again. The locks stay, so that it ends."""
+        savepoint = self._all[self._find(name)]
+        self._session.transaction().undo_writes(savepoint.mark)
+        self._restore(savepoint)
+
+    def _restore(self, savepoint: Savepoint) -> None:
+        session = self._session
+        session.settings.rollback_to(savepoint.settings)
+        session.overlay = savepoint.overlay
+        session.context().deferral.rollback_to(savepoint.deferral)
+        session.channels.rollback_to(savepoint.channels)
 
     def _find(self, name: str) -> int:
         for offset in range(len(self._all) - 1, -1, -1):
