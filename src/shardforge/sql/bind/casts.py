@@ -46,7 +46,7 @@ from shardforge.sql.types.registry import (
     output_function,
     type_by_oid,
 )
-from shardforge.storedtypes import RANGE_OIDS
+from shardforge.storedtypes import RANGE_OIDS, element_of, range_of, subtype_of
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
@@ -119,10 +119,16 @@ def _note_literal(names: NameUses, const: Const, target: int, value: Any) -> Non
     node = names.literals.get(id(const), (None, None))[1]
     if node is None:
         return
-    if target in _DATETIMES:
+    if _read_by_settings(target):
         names.moments[id(node)] = (node, output_function(target, STORED_TEXT)(value))
     elif target in _SEARCH_TYPES and value >= FIRST_USER_OID:
         names.objects[id(node)] = (node, type_by_oid(target).name, value)
+
+
+def _read_by_settings(target: int) -> bool:
+    """Whether DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
+    inner = element_of(target) or range_of(target) or subtype_of(target)
+    return _read_by_settings(inner) if inner else target in _DATETIMES or target == oids.INTERVAL
 
 
 def depends_on_now(target: int, text: Any) -> bool:

@@ -34,7 +34,7 @@ class NameUses:
     objects: dict[int, tuple[Any, str, int]] = field(default_factory=dict)
     """By id() of an A_Const that names an object of text search: itself, the type of such names, and the oid."""
     moments: dict[int, tuple[Any, str]] = field(default_factory=dict)
-    """By id() of an A_Const that is a date or time: itself, and its text that no setting gives another meaning."""
+    """By id() of an A_Const that has dates, times or intervals: itself, and a text that means so under any setting."""
     collations: dict[int, tuple[Any, str]] = field(default_factory=dict)
     """By id() of a CollateClause: itself, and the reference to a collation that somebody has made."""
     natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
