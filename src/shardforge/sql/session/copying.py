@@ -336,8 +336,18 @@ async def create_table_as(session: Session, node: Node, prepared: Prepared, para
         return Outcome("CREATE TABLE AS")
     count = 0
     if not into.get("skipData"):
-        insert = {"relation": into["rel"], "selectStmt": query}
+        insert = {"relation": into["rel"], **_source_of_insert(query)}
         filling = replace(statement, node={"InsertStmt": insert})
         filled = await session.run(session.prepare_parsed(filling, types, variables=variables), params)
         count = int(filled.tag.rsplit(" ", 1)[1])
     return Outcome(f"SELECT {count}")
+
+
+def _source_of_insert(query: Node) -> Node:
+    """The query as parts of an INSERT. A WITH that has changes becomes the INSERT's, as only the top level has such."""
+    select = query.get("SelectStmt", {})
+    clause = select.get("withClause")
+    if clause is None or all("SelectStmt" in cte["CommonTableExpr"]["ctequery"] for cte in clause["ctes"]):
+        return {"selectStmt": query}
+    rest = {key: value for key, value in select.items() if key != "withClause"}
+    return {"withClause": clause, "selectStmt": {"SelectStmt": rest}}
