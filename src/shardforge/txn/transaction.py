@@ -61,10 +61,12 @@ class Transaction:
         "_savepoints",
         "_stays",
         "as_of",
+        "built",
         "committed",
         "floor",
         "id",
         "isolation",
+        "keeps_snapshot",
         "lock_log",
         "lock_timeout_ms",
         "locks",
@@ -92,6 +94,10 @@ class Transaction:
         """The past timestamp that is read at; 0: the present."""
         self.snapshot = Timestamp(0)
         """The read timestamp; 0 until the next read draws one."""
+        self.keeps_snapshot = False
+        """Whether, within `as_of_now`, it will go back to a snapshot for all its statements."""
+        self.built: tuple[Callable[[bytes], bool], ...] = ()
+        """Tells the keys of indexes that it has built. They were committed after its snapshot, but by nobody else."""
         self.set_aside = Timestamp(0)
         """The read timestamp that counts again after `as_of_now`."""
         self.floor = Timestamp(0)
@@ -147,9 +153,11 @@ class Transaction:
         isolation, reads = self.isolation, self.reads
         self.isolation, self.reads = Isolation.READ_COMMITTED, None
         self.set_aside, self.snapshot = self.snapshot, Timestamp(0)
+        self.keeps_snapshot = True
         try:
             yield
         finally:
+            self.keeps_snapshot = False
             self.isolation, self.reads = isolation, reads
             if self.set_aside:  # else the transaction begins to read here
                 if self.snapshot:
@@ -405,12 +413,15 @@ class Transaction:
         values = self.writes.values
         if values and key in values:
             return Locked(key, granted=True, value=values[key], changed=False)
-        changed = 0 < self.snapshot < version
+        changed = 0 < self.snapshot < version and not self._has_built(key)
         if changed and self.isolation is not Isolation.READ_COMMITTED:
             if strength is LockStrength.KEY_SHARE and value is not None:
                 return Locked(key, granted=True, value=value, changed=False)  # who asks for no more wants it to stay
             raise serialization_failure()
         return Locked(key, granted=True, value=value, changed=changed)
+
+    def _has_built(self, key: bytes) -> bool:
+        return any(has(key) for has in self.built)
 
     async def _acquire(
         self,

@@ -167,7 +167,7 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     table = replace(table, version=table.version + 1)
     entries = next(w for w in row_writer(ddl, table).indexes if w.index.id == index.id)
     context = ddl.ctx.execution
-    writer = BulkWriter(ddl, entries_of(table, index))
+    writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
     shown = ddl.store.progress
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
     shown[ddl.ctx.session_id] = progress
@@ -185,12 +185,20 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     finally:
         shown.pop(ddl.ctx.session_id, None)
     await writer.finish()
+    if ddl.transaction.keeps_snapshot and index.unique:
+        ddl.transaction.built += (_has_key(IndexSpace(table, index)),)
     if ddl.transaction.set_aside and ddl.is_committed(table):  # it may see rows that are not in the index any more
         ddl.store.note_unseen([index.id])
     await ddl.put(table)
     if index.deferrable and not index.exclusion:
         await verify_distinct(ddl, table, index)
     return table
+
+
+def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
+    """Tells whether a key is one of the index."""
+    spans, owns = space.whole(), space.owner()
+    return lambda key: any(start <= key < end for start, end in spans) and (owns is None or owns(key))
 
 
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:

@@ -4,6 +4,8 @@ The keys are new: no statement can name them before the DDL commits. Fewer than 
 transaction. More are committed in batches of their own, behind a marker that says "remove these" and that only the
 DDL's commit takes away, so a rollback or a crash leaves nothing for good. Nobody else can name the keys, so they need
 no lock, and no look at what is there: two rows with one key in different batches leave fewer keys than were written.
+
+A transaction that keeps its snapshot would not see such batches. For a table that it has made, all keys go into it.
 """
 
 from __future__ import annotations
@@ -33,13 +35,17 @@ class DuplicateKeyError(Exception):
 class BulkWriter:
     """Writes (key, value) pairs that are new, under one marker."""
 
-    def __init__(self, ddl: Ddl, marker: codec.Dropped, batch: int = BATCH) -> None:
+    def __init__(self, ddl: Ddl, marker: codec.Dropped, batch: int = BATCH, *, inside: bool = False) -> None:
+        """`inside`: every batch goes into the DDL's own transaction (`Ddl.writes_inside`)."""
         self._ddl = ddl
         self._marker = marker
         self._batch = batch
         self._marker_key = b""
         self._pending: dict[bytes, bytes] = {}
         self._unique = 0
+        self.inside = inside
+        self._taken: set[bytes] = set()
+        """The unique keys that went into the DDL's own transaction."""
 
     def add(self, key: bytes, value: bytes, *, unique: bool) -> bool:
         """Take one pair, of a unique index or not; true when it is time to `flush`.
@@ -47,8 +53,10 @@ class BulkWriter:
         Raises: DuplicateKeyError for a second pair with the key in this batch.
         """
         pending = self._pending
-        if key in pending:
+        if key in pending or key in self._taken:
             raise DuplicateKeyError
+        if unique and self.inside:
+            self._taken.add(key)
         pending[key] = value
         self._unique += unique
         return len(pending) >= self._batch
@@ -107,9 +115,13 @@ class BulkWriter:
         transaction.delete(self._marker_key)
 
     async def flush(self) -> None:
-        """Commit what has been added."""
-        await self.begin()
-        await transact(self._ddl.store.coordinator, self._write)
+        """Write what has been added."""
+        if self.inside:
+            await self._write(self._ddl.transaction)
+            await self._ddl.transaction.stream()
+        else:
+            await self.begin()
+            await transact(self._ddl.store.coordinator, self._write)
 
     async def _place_marker(self) -> bytes:
         key = codec.dropped_key(await self._ddl.new_oid())

@@ -225,6 +225,10 @@ class Ddl:
         """Whether others know the table: this transaction has not made it."""
         return self.store.current(self.catalog.database.name).table_by_id(table.id) is not None
 
+    def writes_inside(self, table: Table) -> bool:
+        """Whether new rows and entries of the table go into this transaction, as its snapshot would not show others."""
+        return self.transaction.keeps_snapshot and not self.is_committed(table)
+
     # ---- locks -----------------------------------------------------------------------------------
 
     async def lock(self, table: Object, mode: TableLockMode) -> Object:

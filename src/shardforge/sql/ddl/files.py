@@ -58,7 +58,7 @@ async def copy_by_files(
     """
     workers = ddl.ctx.workers
     written = [index for index in new.indexes if not indexes or index.number in indexes]
-    if workers is None or not workers.available or not all(index.plain for index in written):
+    if writer.inside or workers is None or not workers.available or not all(index.plain for index in written):
         return False
     space = IndexSpace(old, old.indexes[0])
     spans = space.whole()

@@ -52,7 +52,7 @@ async def rewrite(ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate |
         writer = BulkWriter(ddl, marker, BATCH_BESIDE_WRITERS)
         await _copy_beside_writers(ddl, conversion, writer)
     else:
-        writer = BulkWriter(ddl, marker)
+        writer = BulkWriter(ddl, marker, inside=ddl.writes_inside(old))
         await copy(ddl, conversion, writer)
     await writer.finish()
     if conversion.numbered < 0 and ROWID_COLUMN in conversion.rows.position:
