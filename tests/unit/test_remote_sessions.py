@@ -77,6 +77,7 @@ async def test_the_first_statement_may_be_long_and_come_before_the_node_has_the_
     async with pair() as both:
         client = await both.connect()
         assert await client.fetchval(f"SELECT length('{'x' * 20_000}')") == 20_000
+        await client.close()
 
 
 async def test_rows_of_partitioned_tables_change_from_any_node() -> None:
@@ -499,3 +500,28 @@ async def test_a_client_cannot_tell_which_node_runs_its_statements(seed: int, re
             assert await told(far, sql) == await told(near, sql), sql
         for client in (far, near):
             await client.close()
+
+
+@pytest.mark.parametrize("last", ["UPDATE t SET v = 0 WHERE id = 1", "COMMIT"])
+async def test_a_listener_hears_at_once_after_statements_that_its_own_node_has_run(last: str) -> None:
+    async with pair() as both:
+        listener, heard = await ready(both), asyncio.Event()
+        await listener.add_listener("jobs", lambda *_: heard.set())
+        if last == "COMMIT":
+            await listener.execute("BEGIN; SELECT pg_advisory_xact_lock(1)")
+        await listener.execute(last)
+        other = await both.connect()
+        await other.execute("NOTIFY jobs")
+        await heard.wait()
+        await other.close()
+        await listener.close()
+
+
+async def test_a_client_is_told_of_a_setting_that_ends_with_a_transaction_that_its_node_commits() -> None:
+    async with pair() as both:
+        client = await ready(both)
+        await client.execute("BEGIN; SET LOCAL TimeZone = 'Asia/Tokyo'")
+        assert client.get_settings().TimeZone == "Asia/Tokyo"
+        await client.execute("COMMIT")
+        await until(lambda: client.get_settings().TimeZone == "UTC")
+        await client.close()

@@ -222,6 +222,17 @@ class Conversation:
         return session.settled and not self._skipping and not self._extended.portals
 
     def _step_ended(self) -> None:
+        """The client's node has answered for this session, so what `_ready` tells is told unasked."""
+        session = self.session
+        if session.settings.changed:
+            self._report_settings()
+            self.output.flush()
+        if session.in_block:
+            session.state = "idle in transaction"
+        elif session.settled:
+            session.state = "idle"
+            if session.channels.inbox:
+                self._delivery.wake()
         if self.ending:
             self._connection.loop.call_soon(self._connection.shut_down)  # its answer leaves first
 
@@ -374,20 +385,23 @@ class Conversation:
         session = self.session
         if session.notices:
             self.output.send_notices()
-        changed = session.settings.changed
-        if changed:
-            for name in sorted(changed):
-                parameter = PARAMETERS.get(name)
-                if parameter is not None and parameter.reported:
-                    self.output.add_text(backend.parameter_status(parameter.name, session.settings.show(name)))
-            if not changed.isdisjoint(keepalive.NAMES):
-                self._keep_alive()
-            changed.clear()
+        if session.settings.changed:
+            self._report_settings()
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"
         self._tell_news(ran=True)
         self.output.ready(session.status)
+
+    def _report_settings(self) -> None:
+        settings = self.session.settings
+        for name in sorted(settings.changed):
+            parameter = PARAMETERS.get(name)
+            if parameter is not None and parameter.reported:
+                self.output.add_text(backend.parameter_status(parameter.name, settings.show(name)))
+        if not settings.changed.isdisjoint(keepalive.NAMES):
+            self._keep_alive()
+        settings.changed.clear()
 
     def _keep_alive(self) -> None:
         connection = self._connection
