@@ -59,6 +59,30 @@ async def test_others_have_a_turn_at_each_breath() -> None:
     assert working.result() == 50
 
 
+@pytest.mark.parametrize(("others_take", "expected"), [(0.0, pacing.LOOP_TURNS), (0.4, 3), (2.0, 1)])
+async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
+    monkeypatch: pytest.MonkeyPatch, others_take: float, expected: int
+) -> None:
+    now, count, counts = 0.0, 0, list[int]()
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
+    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+
+    async def work() -> None:
+        nonlocal now
+        for _ in range(3):
+            now += 1.5
+            before = count
+            turns.breathe()
+            counts.append(count - before)
+
+    working = asyncio.ensure_future(turns.paced(work()))
+    while not working.done():
+        await asyncio.sleep(0)
+        now += others_take
+        count += 1
+    assert counts == [expected] * 3
+
+
 async def test_many_rows_are_freed_little_by_little() -> None:
     rows = list(range(5 * pacing.BURIED_AT_ONCE))
     turns.bury(rows)

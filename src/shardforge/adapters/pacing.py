@@ -22,7 +22,9 @@ from shardforge.adapters.stacks import Stack
 T = TypeVar("T")
 
 TURN_SECONDS: Final = 0.002
-"""A COMMIT beside long work takes some five turns of the loop."""
+"""So long work goes on at once. The others have as long after it, if they need that."""
+LOOP_TURNS: Final = 12
+"""Turns of the event loop that the others have after it, at most. A commit is a chain of short ones."""
 BURIED_AT_ONCE: Final = 10_000
 """Rows whose end takes about a millisecond."""
 IDLE_MAX: Final = 64
@@ -33,13 +35,16 @@ _BREATHES: Final = object()
 class _Paced(Coroutine[Any, Any, Any]):
     """A coroutine whose steps may stop amid synchronous work."""
 
-    __slots__ = ("_coroutine", "_pacer", "_stopped")
+    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], pacer: ClockPacer) -> None:
         self._coroutine = coroutine
         self._pacer = pacer
         self._stopped: Stack | None = None
         """Where the step that is under way breathes."""
+        self._rests = 0
+        """Turns of the loop that it still leaves to the others, unless `_rests_until` comes first."""
+        self._rests_until = 0.0
 
     def __await__(self) -> _Paced:  # type: ignore[override]  # the same protocol without a generator's frame
         return self
@@ -48,7 +53,10 @@ class _Paced(Coroutine[Any, Any, Any]):
         return self.send(None)
 
     def send(self, value: Any) -> Any:
-        """Go on."""
+        """Go on, unless it is still the others' turn."""
+        if self._rests > 0 and perf_counter() < self._rests_until:
+            self._rests -= 1
+            return None
         stack, self._stopped = self._stopped, None
         if stack is None:
             return self._go_on(self._pacer.stack(), self._coroutine.send, (value,))
@@ -79,6 +87,9 @@ class _Paced(Coroutine[Any, Any, Any]):
         finally:
             pacer.running = outer
         result, raised = outcome
+        self._rests = 0
+        if result is None and (now := perf_counter()) > pacer.ends:
+            self._rests, self._rests_until = LOOP_TURNS - 1, now + TURN_SECONDS
         if raised is _BREATHES:
             self._stopped = stack
             return result

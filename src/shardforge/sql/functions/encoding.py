@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -29,7 +30,7 @@ def _digest(name: str, data: bytes) -> Any:
     return make(data) if len(data) <= DIGESTED_AT_ONCE else on_thread(make, data)
 
 
-implements("md5_text")(lambda text: _digest("md5", text.encode()).hexdigest())
+implements("md5_text")(lambda text: _digest("md5", copies.encoded(text)).hexdigest())
 implements("md5_bytea")(lambda data: _digest("md5", data).hexdigest())
 for _name in ("sha224", "sha256", "sha384", "sha512"):
     implements(f"{_name}_bytea")(lambda data, name=_name: _digest(name, data).digest())
