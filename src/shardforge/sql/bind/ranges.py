@@ -113,8 +113,8 @@ class TableItem(RangeItem):
         super().__init__(alias)
         self.policies: Sequence[Expression] = ()
         """What row security asks of each row that is read."""
-        self.sample: Expression | None = None
-        """Which rows TABLESAMPLE leaves."""
+        self.sample: Callable[[Relation], Relation] | None = None
+        """What TABLESAMPLE makes of the rows."""
         self.table = table
         self.relation_id = table.id
         self.relation_name = table.name
@@ -132,7 +132,7 @@ class TableItem(RangeItem):
     def build(self) -> Relation:
         relation = self._rows()
         if self.sample is not None:
-            relation = Filter(relation, self.sample)
+            relation = self.sample(relation)
         if not self.policies:
             return relation
         for condition in self.policies:

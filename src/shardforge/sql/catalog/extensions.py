@@ -14,7 +14,9 @@ from shardforge.sql.catalog.descriptors import Extension
 
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
-"""What stored text may name."""
+"""All that there are."""
+STORED: Final = EVERY - {"intarray"}
+"""What stored text may name in any database. intarray has operators that hide PostgreSQL's own, such as `@>`."""
 
 
 class Extensions:

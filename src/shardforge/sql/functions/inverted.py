@@ -146,7 +146,10 @@ def _array(type_oid: int) -> TermClass:
     asks = {("arraycontains", 0): contains, ("arraycontained", 1): contains, ("array_eq", 0): contains}
     for place in (0, 1):
         asks["arrayoverlap", place] = lambda _context, value: either(map(Term, terms(value)))
-    return TermClass(terms, asks | {("array_eq", 1): contains})
+        asks["_int_overlap", place] = asks["arrayoverlap", place]
+    return TermClass(
+        terms, asks | {("array_eq", 1): contains, ("_int_contains", 0): contains, ("_int_contained", 1): contains}
+    )
 
 
 def _hstore_terms(value: Sequence[tuple[str, str | None]]) -> Iterator[bytes]:
@@ -296,13 +299,9 @@ _CLASSES: Final = {
 }
 
 
-GIST: Final = frozenset(("tsvector_ops", "gist_hstore_ops", "gist_ltree_ops", "gist_trgm_ops"))
-"""The classes of GiST whose operators ask for terms."""
-
-
 @cache
 def term_class(name: str, type_oid: int) -> TermClass:
     """The operator class of that name over a type; btree_gin's have the names of btree's."""
-    if name == "array_ops":
+    if name in ("array_ops", "gin__int_ops", "gist__int_ops", "gist__intbig_ops"):
         return _array(type_oid)
     return _CLASSES.get(name) or _single(type_oid)

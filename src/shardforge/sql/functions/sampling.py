@@ -7,11 +7,13 @@ Source: PostgreSQL 15, src/backend/access/tablesample/{bernoulli,system}.c.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.hashing import hash_bytes
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid
 
 _DRAWS = 1 << 32
@@ -25,8 +27,21 @@ def _share(percent: float | None) -> float:
     return percent / 100
 
 
-@implements("tsm_bernoulli_handler", context=True)
-def is_drawn(context: EvalContext, percent: float | None) -> bool:
+def _size(rows: int | None) -> int:
+    if rows is None:
+        raise QueryError("TABLESAMPLE parameter cannot be null", "2202H")
+    if rows < 0:
+        raise QueryError("sample size must not be negative", "2202H")
+    return rows
+
+
+@implements("tsm_bernoulli_handler", context=True, typed=True)
+def _drawing(arg_types: tuple[int, ...], result_type: int) -> Callable[..., object]:
+    del arg_types
+    return _is_drawn if result_type == oids.BOOL else lambda _context, rows: _size(rows)
+
+
+def _is_drawn(context: EvalContext, percent: float | None) -> bool:
     """Another sample each time."""
     return context.random.random() < _share(percent)
 

@@ -35,6 +35,8 @@ FIRST: Final = {
     "vector": 15780,
     "pg_stat_statements": 15900,
     "bloom": 15950,
+    "intarray": 15200,
+    "tsm_system_rows": 15290,
 }
 METHODS: Final = {"ivfflat": 15890, "hnsw": 15891, "bloom": 15892}
 """Access methods of extensions."""
@@ -128,7 +130,8 @@ def _write_classes(connection: psycopg.Connection[Any], numbers: dict[int, int])
         " JOIN pg_depend d ON d.classid = 'pg_opclass'::regclass AND d.objid = c.oid AND d.deptype = 'e'"
         " JOIN pg_extension e ON e.oid = d.refobjid WHERE amname IN ('btree', 'hash', 'gin')"
         " OR amname IN ('gist', 'ivfflat', 'hnsw', 'bloom')"
-        " ORDER BY extname = 'bloom', extname = 'vector', extname = 'cube', extname = 'btree_gist', c.oid"
+        " ORDER BY extname = 'intarray', extname = 'bloom', extname = 'vector', extname = 'cube',"
+        " extname = 'btree_gist', c.oid"
     )
     lines = []
     for number, row in enumerate(rows, FIRST_CLASS):

@@ -20,7 +20,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.range_calls import is_constructor
 from shardforge.sql.catalog.collations import BYTE_ORDERS
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
+from shardforge.sql.catalog.extensions import STORED, STORED_EXTENSION
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.typenames import STORED_DOMAIN, stored_cast, stored_field
@@ -65,7 +65,7 @@ def _operator_of(proc: int) -> str | None:
 
 @cache
 def _operators() -> dict[int, str]:
-    return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
+    return {row.oprcode: row.oprname for source in sorted(STORED, reverse=True) for row in pgdata.operators(source)}
 
 
 def is_cast(expression: tree.Expression) -> bool:

@@ -106,12 +106,12 @@ def _parse_query(text: str) -> str:
 
 
 @lru_cache(maxsize=512)
-def text_query(text: str) -> tuple[Any, ...]:
+def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     """`a & (b | !c)` as a tree: ('word', name, modifiers), ('!', x), ('&', x, y), ('|', x, y). Raises: 42601."""
     tokens = []
     at = 0
     while text[at:].strip():
-        found = _TOKEN.match(text, at)
+        found = token.match(text, at)
         if found is None:
             raise QueryError("operand syntax error", "42601")
         tokens.append(found.groups())

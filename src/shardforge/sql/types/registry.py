@@ -79,6 +79,8 @@ _FAMILIES: dict[str, tuple[int, ...]] = {
     "citext": (oids.CITEXT,),
     "hstore": (oids.HSTORE,),
     "ltree": (oids.LTREE, oids.LQUERY, oids.LTXTQUERY),
+    "query_int": (oids.QUERY_INT,),
+    "positions": (oids.PG_LSN, oids.TXID_SNAPSHOT, oids.PG_SNAPSHOT),
     "cube": (oids.CUBE,),
     "vector": (oids.VECTOR,),
 }

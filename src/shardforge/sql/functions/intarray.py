@@ -1,0 +1,104 @@
+"""Extension intarray: arrays of integers without NULLs, as lists and as sets.
+
+Source: PostgreSQL 15, contrib/intarray/_int_op.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.query_int import query_tree
+from shardforge.sql.types.values import Array
+from shardforge.turns import parts
+
+
+def _members(array: Array) -> frozenset[int]:
+    """Raises: 22004."""
+    found = array.members(None)
+    if None in found:
+        raise QueryError("array must not contain nulls", "22004")
+    return found
+
+
+def _items(array: Array) -> tuple[int, ...]:
+    """Raises: 22004."""
+    _members(array)
+    return array.elements
+
+
+def _sorted(numbers: Iterable[int], *, descending: bool = False) -> tuple[int, ...]:
+    return tuple(sorted(numbers, reverse=descending))
+
+
+implements("_int_contains")(lambda one, other: _members(one) >= _members(other))
+implements("_int_contained")(lambda one, other: _members(one) <= _members(other))
+implements("_int_overlap")(lambda one, other: not _members(one).isdisjoint(_members(other)))
+implements("_int_same")(lambda one, other: _sorted(_items(one)) == _sorted(_items(other)))
+implements("_int_different")(lambda one, other: _sorted(_items(one)) != _sorted(_items(other)))
+implements("_int_union")(lambda one, other: Array(_sorted(_members(one) | _members(other))))
+implements("_int_inter")(lambda one, other: Array(_sorted(_members(one) & _members(other))))
+implements("intset_subtract")(lambda one, other: Array(_sorted(_members(one) - _members(other))))
+implements("intset_union_elem")(lambda array, number: Array(_sorted(_members(array) | {number})))
+implements("intset")(lambda number: Array((number,)))
+implements("icount")(len)
+implements("intarray_push_elem")(lambda array, number: Array((*_items(array), number)))
+implements("intarray_push_array")(lambda one, other: Array(_items(one) + _items(other)))
+
+
+@implements("sort")
+def sort(array: Array, direction: str = "asc") -> Array:
+    """The array in order, in the shape that it has. Raises: 22023."""
+    items = _items(array)
+    if len(items) > 1 and direction.lower() not in ("asc", "desc"):
+        raise QueryError('second parameter must be "ASC" or "DESC"', "22023")
+    return Array(_sorted(items, descending=direction.lower() == "desc"), array.dims, array.lower)
+
+
+implements("sort_asc")(lambda array: sort(array, "asc"))
+implements("sort_desc")(lambda array: sort(array, "desc"))
+
+
+@implements("uniq")
+def uniq(array: Array) -> Array:
+    """Without the numbers that are equal to the one before them."""
+    return Array(tuple([number for number, _ in groupby(item for part in parts(_items(array)) for item in part)]))
+
+
+@implements("intarray_del_elem")
+def without(array: Array, number: int) -> Array:
+    """Without a number."""
+    return Array(tuple([item for part in parts(_items(array)) for item in part if item != number]))
+
+
+@implements("idx")
+def idx(array: Array, number: int) -> int:
+    """Where a number comes first, from 1; 0 if it is not there."""
+    return array.elements.index(number) + 1 if number in _members(array) else 0
+
+
+@implements("subarray")
+def subarray(array: Array, start: int, length: int = 0) -> Array:
+    """A part. A negative start counts from the end, and a negative length leaves out that many at the end."""
+    items = _items(array)
+    first = start - 1 if start > 0 else start + len(items) if start < 0 else 0
+    end = len(items) + length if length <= 0 else first + length
+    return Array(items[max(first, 0) : max(end, 0)])
+
+
+def _holds(tree: tuple[Any, ...], numbers: frozenset[int]) -> bool:
+    sign = tree[0]
+    if sign == "word":
+        return int(tree[1]) in numbers
+    if sign == "!":
+        return not _holds(tree[1], numbers)
+    if sign == "&":
+        return _holds(tree[1], numbers) and _holds(tree[2], numbers)
+    return _holds(tree[1], numbers) or _holds(tree[2], numbers)
+
+
+implements("boolop")(lambda array, query: _holds(query_tree(query), _members(array)))
+implements("rboolop")(lambda query, array: _holds(query_tree(query), _members(array)))

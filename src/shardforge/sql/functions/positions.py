@@ -1,0 +1,44 @@
+"""Functions of pg_lsn and of snapshots. Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c."""
+
+from __future__ import annotations
+
+import operator
+from decimal import ROUND_HALF_UP, Decimal
+
+from shardforge.errors import QueryError
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.positions import snapshot_parts
+
+for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
+    implements(f"pg_lsn_{_name}")(getattr(operator, _name))
+implements("pg_lsn_cmp")(lambda one, other: (one > other) - (one < other))
+implements("pg_lsn_larger")(max)
+implements("pg_lsn_smaller")(min)
+implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - other))
+
+
+def _lsn(number: Decimal, verb: str) -> int:
+    """Raises: 0A000 for NaN, 22023."""
+    if number.is_nan():
+        raise QueryError(f"cannot {verb} pg_lsn", "0A000")
+    whole = number.to_integral_value(ROUND_HALF_UP)
+    if not 0 <= whole < 1 << 64:
+        raise QueryError("pg_lsn out of range", "22023")
+    return int(whole)
+
+
+implements("numeric_pg_lsn")(lambda number: _lsn(number, "convert NaN to"))
+implements("pg_lsn_pli")(lambda lsn, count: _lsn(lsn + count, "add NaN to"))
+implements("numeric_pl_pg_lsn(numeric,pg_lsn)")(lambda count, lsn: _lsn(lsn + count, "add NaN to"))
+implements("pg_lsn_mii")(lambda lsn, count: _lsn(lsn - count, "subtract NaN from"))
+
+implements("pg_snapshot_xmin")(lambda snapshot: snapshot_parts(snapshot)[0])
+implements("pg_snapshot_xmax")(lambda snapshot: snapshot_parts(snapshot)[1])
+implements("pg_snapshot_xip")(lambda snapshot: snapshot_parts(snapshot)[2])
+
+
+@implements("pg_visible_in_snapshot")
+def is_visible(number: int, snapshot: str) -> bool:
+    """Whether a transaction had ended when the snapshot was taken."""
+    _, end, running = snapshot_parts(snapshot)
+    return number < end and number not in running
