@@ -253,6 +253,22 @@ def test_a_database_comes_back_beside_the_living_one(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+def test_what_is_temporary_does_not_come_back(tmp_path: Path) -> None:
+    async def scenario(node: Node, archive: Archive) -> None:
+        session = session_of(node)
+        await run(session, "CREATE TYPE pg_temp.brief AS ENUM ('a')")
+        await run(session, "CREATE FUNCTION pg_temp.brief() RETURNS int RETURN 1")
+        await creation.create(cluster_of(node), archive)
+        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "restored"))
+        await run(session, "CREATE DATABASE copied TEMPLATE shardforge")
+        names = "SELECT * FROM (SELECT typname FROM pg_type UNION SELECT proname FROM pg_proc) _(n) WHERE n = 'brief'"
+        assert await run(session, names) == [("brief",)]
+        for database in ("restored", "copied"):
+            assert await run(session_of(node, database), names) == []
+
+    play(tmp_path, scenario)
+
+
 def test_a_table_comes_back_beside_the_living_one(tmp_path: Path) -> None:
     async def scenario(node: Node, archive: Archive) -> None:
         await creation.create(cluster_of(node), archive)

@@ -120,12 +120,12 @@ NOT_RENUMBERED = {
     "Policy": "name command permissive comment",
     "Aggregate": "initial final_extra",
     "Routine": "name language source returns_set kind volatility strict security_definer leakproof parallel cost rows"
-    " settings standard_body version comment",
+    " settings standard_body library version comment",
     "Cast": "context method",
     "Column": "id name typmod not_null identity dropped hidden missing",
     "IndexColumn": "column_id descending nulls_first operator_class sort_keys",
     "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
-    " initially_deferred declared_primary nulls_not_distinct clustered",
+    " initially_deferred declared_primary nulls_not_distinct clustered replica_identity",
     "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
     " delete_columns",
     "Check": "name validated no_inherit",
@@ -135,7 +135,7 @@ NOT_RENUMBERED = {
     "Partitioning": "strategy",
     "PartitionBound": "text default keys lower upper modulus remainder",
     "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
-    " row_estimate on_commit foreign_keys_off populated row_security forces_row_security",
+    " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security",
     "View": "name version search_path comment column_comments temporary_session options check_option extension",
     "Sequence": "name type_oid start increment minimum maximum cycle cache version comment temporary_session identity",
     "EnumLabel": "name order",

@@ -33,7 +33,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
-from shardforge.sql.catalog.numbers import Numbers, renumber
+from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
@@ -90,8 +90,9 @@ class Contents:
                 self.roles[found.id] = found
             elif isinstance(found, Database):
                 self.databases[found.id] = found
-            elif not getattr(found, "temporary_session", 0):
+            else:
                 self.objects.setdefault(database, []).append(_usable(found))
+        self.objects = {database: lasting(objects) for database, objects in self.objects.items()}
 
     def database(self, name: str) -> Database:
         """The database of that name. Raises 3D000."""

@@ -81,7 +81,8 @@ def resolve(
     if not own:
         stored = pgdata.proc_by_oid(stored_name(name))
         wanted = name[-1] if stored is None else stored.proname
-        return resolve_function(wanted, actual, names, expand, sources(scope.shared, name))
+        among = sources(scope.shared, name) if stored is None else frozenset({pgdata.extension_of(stored.oid)})
+        return resolve_function(wanted, actual, names, expand, among)
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for schema_name in _schemas(scope, name):
         schema = catalog.schema_by_name(schema_name)

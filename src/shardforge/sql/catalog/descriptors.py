@@ -73,8 +73,8 @@ class IndexColumn(msgspec.Struct, frozen=True):
     """How texts are kept of which different ones are equal (`collators.index_keys`); "": as they are."""
 
 
-TERM_TYPES: Final = frozenset({3614, 14300, 14600})
-"""tsvector, hstore and ltree: their default GiST classes are about the parts of values."""
+TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
+"""integer[], tsvector, hstore and ltree: their default GiST classes are about the parts of values."""
 
 
 NEAREST: Final = ("ivfflat", "hnsw")
@@ -117,6 +117,7 @@ class Index(msgspec.Struct, frozen=True):
     """Of an EXCLUDE constraint: the oid of each column's operator. No two rows may fulfil them all."""
     parent: int = 0
     """The index of the partitioned table that it is a part of."""
+    replica_identity: bool = False
     clustered: bool = False
     """Named by CLUSTER: dumps say so. Rows stay where their primary key puts them."""
 
@@ -280,6 +281,9 @@ class Table(msgspec.Struct, frozen=True):
     """False for a materialized view until it is refreshed."""
     on_commit: str = ""
     """Of a temporary table: 'drop', 'delete' (its rows), or '' for neither."""
+    unlogged: bool = False
+    replica_identity: str = "d"
+    """pg_class.relreplident. It and `unlogged` are only noted, for dumps."""
     triggers: tuple[Trigger, ...] = ()
     acl: AccessList = None
     column_acls: dict[int, tuple[Grant, ...]] = {}
@@ -535,6 +539,8 @@ class Routine(msgspec.Struct, frozen=True):
     uses: Uses | None = None
     """Of a `standard_body`."""
     casts: tuple[Cast, ...] = ()
+    library: str = ""
+    """Of LANGUAGE c: the file that was named. `source` is the name of a function in it."""
 
 
 class Schema(msgspec.Struct, frozen=True):

@@ -168,6 +168,10 @@ class IndexSpace:
             return [span for pair in limits for span in self._spans(equal, *pair, shard, not_null=not_null)]
         return self._spans(equal, low, high, shard, not_null=not_null)
 
+    def spans_of_key(self, values: Values, shard: Values | None) -> list[Span]:
+        """Where entries with these values in all columns are. NULL finds NULL."""
+        return self._spans(values, None, None, shard, not_null=False)
+
     def _spans(
         self, equal: Values, low: Limit | None, high: Limit | None, shard: Values | None, *, not_null: bool
     ) -> list[Span]:

@@ -6,7 +6,7 @@ PURE. `copied_pairs` does the same for keys and rows.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -428,6 +428,12 @@ _CHANGES: Final[Mapping[type, Callable[[Numbers, Any], Any]]] = {
     Database: Numbers._database,
     Role: Numbers._role,
 }
+
+
+def lasting(objects: Sequence[D]) -> list[D]:
+    """The objects of a database without its temporary schemas and what is in them."""
+    temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
+    return [found for found in objects if temporary.isdisjoint((found.id, getattr(found, "schema_id", 0)))]
 
 
 def oids_of(found: Descriptor) -> Iterable[int]:

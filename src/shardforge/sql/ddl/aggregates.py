@@ -16,8 +16,8 @@ from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Aggregate, Parameter
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
-from shardforge.sql.ddl.names import checked_name, split_name, strings
-from shardforge.sql.ddl.routines import creation_schema, parameters_of, put_routine, type_of
+from shardforge.sql.ddl.names import checked_name, schema_or_temporary, split_name, strings
+from shardforge.sql.ddl.routines import parameters_of, put_routine, type_of
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
@@ -78,7 +78,7 @@ async def create_aggregate(ddl: Ddl, node: Node) -> str:
     extra = "finalfunc_extra" in given
     final = _function(ddl, given["finalfunc"], [state, *(types if extra else ())]) if "finalfunc" in given else None
     schema_name, name = split_name(ddl, strings(node["defnames"]))
-    schema = await creation_schema(ddl, schema_name, name)
+    schema = await schema_or_temporary(ddl, schema_name, name)
     routine = Routine(
         id=0,
         name=checked_name(name),

@@ -65,7 +65,30 @@ async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
     if table.partitioning is not None:
         raise QueryError("cannot mark index clustered in partitioned table", "0A000")
     indexes = tuple(replace(index, clustered=index.name == name) for index in table.indexes)
-    changed = replace(table, indexes=indexes, version=table.version + 1)
+    return await _noted(ddl, replace(table, indexes=indexes))
+
+
+async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET LOGGED and SET UNLOGGED. The rows of every table are logged."""
+    return await _noted(ddl, replace(table, unlogged=command["subtype"] == "AT_SetUnLogged"))
+
+
+async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
+    """REPLICA IDENTITY. Change feeds do not depend on it. Raises: 42704, 42809."""
+    node = command["def"]["ReplicaIdentityStmt"]
+    name = node.get("name")
+    if name is not None:
+        named = next((index for index in table.indexes if index.name == name), None)
+        if named is None:
+            raise QueryError(f'index "{name}" for table "{table.name}" does not exist', "42704")
+        if not named.unique:
+            raise QueryError(f'cannot use non-unique index "{name}" as replica identity', "42809")
+    indexes = tuple(replace(index, replica_identity=index.name == name) for index in table.indexes)
+    return await _noted(ddl, replace(table, indexes=indexes, replica_identity=node["identity_type"]))
+
+
+async def _noted(ddl: Ddl, table: Table) -> Table:
+    changed = replace(table, version=table.version + 1)
     await ddl.put(changed)
     return changed
 

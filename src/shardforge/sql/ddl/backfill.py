@@ -210,7 +210,7 @@ async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
             values = keys.values(row, context)
-            if None in values:
+            if None in values and not index.nulls_not_distinct:
                 continue
             key = encode(values, keys.shard(row))
             if key in seen:

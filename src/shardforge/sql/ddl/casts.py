@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Routine, UserType
+from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Routine, UserType
 from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.catalog.usertypes import base_of
@@ -28,7 +29,9 @@ _TEXTIN: Final = 46
 
 
 def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
-    return type_name(ddl, first["TypeName"]).oid, type_name(ddl, second["TypeName"]).oid
+    """The types as they are written. No value has a domain for its type, so a cast of one is never chosen."""
+    source, target = type_name(ddl, first["TypeName"]), type_name(ddl, second["TypeName"])
+    return source.domain or source.oid, target.domain or target.oid
 
 
 async def create_cast(ddl: Ddl, node: Node) -> str:
@@ -36,6 +39,9 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
     shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
     _check_owner(ddl, source, target)
+    if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
+        end = "source" if source in DOMAIN_OIDS else "target"
+        ddl.ctx.notice("WARNING", "42809", f"cast will be ignored because the {end} data type is a domain")
     if (source, target) in ddl.catalog.routines.casts or (source, target) in pgdata.casts():
         raise QueryError(f"cast from type {shown} already exists", "42710")
     if "func" in node:
@@ -67,6 +73,10 @@ def _check_same_form(ddl: Ddl, source: int, target: int) -> None:
         raise QueryError("source and target data types are not physically compatible", "42P17")
 
 
+def _below(ddl: Ddl, oid: int) -> int:
+    return type_below_domain(ddl.catalog, oid, "", array=False).oid if oid in DOMAIN_OIDS else oid
+
+
 def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     types = tuple(type_name(ddl, item["TypeName"]).oid for item in node.get("objargs", []))
     own = next((row for row in pgdata.procs_named(strings(node["objname"])[-1]) if row.proargtypes == types), None)
@@ -75,10 +85,10 @@ def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     row = row_of(routine)
     if not 1 <= len(row.proargtypes) <= 3:
         raise QueryError("cast function must take one to three arguments", "42P17")
-    if row.proargtypes[0] != source:
+    if row.proargtypes[0] != _below(ddl, source):
         words = "argument of cast function must match or be binary-coercible from source data type"
         raise QueryError(words, "42P17")
-    if row.prorettype != target:
+    if row.prorettype != _below(ddl, target):
         words = "return data type of cast function must match or be binary-coercible to target data type"
         raise QueryError(words, "42P17")
     return routine

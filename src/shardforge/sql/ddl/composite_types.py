@@ -28,7 +28,7 @@ def _names(place: Node) -> list[str]:
 
 async def create_composite(ddl: Ddl, node: Node) -> str:
     """CREATE TYPE ... AS (...)."""
-    schema, name = creation_place(ddl, _names(node["typevar"]))
+    schema, name = await creation_place(ddl, _names(node["typevar"]))
     name = checked_name(name)
     columns: tuple[Column, ...] = ()
     for item in node.get("coldeflist", []):

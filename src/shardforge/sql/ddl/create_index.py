@@ -79,7 +79,7 @@ async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
     method = node.get("accessMethod", "btree")
     parts = tuple(index_part(ddl, table, item["IndexElem"], method) for item in node["indexParams"])
     if not name:
-        name = ddl.free_name(schema, index_names(table, parts))
+        name = ddl.free_name(schema, index_names(ddl.catalog, table, parts))
     if node.get("unique") and any(_is_loose_expression(table, part) for part in parts):
         raise unsupported("a unique index over an expression with a nondeterministic collation")
     predicate = node.get("whereClause")

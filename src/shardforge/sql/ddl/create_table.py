@@ -70,7 +70,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     table, extras = await _build(ddl, schema, name, definition, options)
     if heritage is not None:
         table = settled(ddl, table, heritage)
-    table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")))
+    table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), unlogged=_is_unlogged(relation))
     for source, wanted in likes:
         table = await finish_like(ddl, table, source, wanted)
     if "partspec" in node:
@@ -103,6 +103,10 @@ def _refuse(node: Node) -> None:
         raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
     if node.get("tablespacename", "pg_default") != "pg_default":
         raise QueryError(f'tablespace "{node["tablespacename"]}" does not exist', "42704")
+
+
+def _is_unlogged(relation: Node) -> bool:
+    return relation.get("relpersistence") == "u"
 
 
 def _on_commit(schema: Schema, option: str | None) -> str:
@@ -203,6 +207,6 @@ async def create_table_for_query(ddl: Ddl, into: Node, columns: Sequence[OutputC
         definition.columns.append(ColumnDefinition(column_name, type_oid, column.typmod, collation=collation))
     options = read_options(into.get("options", []))
     table, extras = await _build(ddl, schema, name, definition, options)
-    table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")))
+    table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")), unlogged=_is_unlogged(relation))
     await _write(ddl, table, extras)
     return True

@@ -12,7 +12,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.numbers import Numbers, renumber
+from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.snapshot import KIND_OF, SYSTEM_SCHEMAS, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.store import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -21,7 +21,7 @@ from shardforge.sql.ddl.context import Ddl
 
 
 def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
-    """All that users have made in a database, but for what is temporary."""
+    """All that users have made in a database."""
     yield from (schema for schema in inside.schemas() if schema.id not in SYSTEM_SCHEMAS.values())
     yield from inside.extensions
     yield from inside.types()
@@ -33,7 +33,7 @@ def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
 async def copy_database(ddl: Ddl, template: Database, database: Database) -> None:
     """Put what the template has into the new database."""
     inside = await _still(ddl, template)
-    found = [one for one in objects_of(inside) if not getattr(one, "temporary_session", 0)]
+    found = lasting(list(objects_of(inside)))
     oids = {0: 0, template.id: database.id}
     for one in found:
         await renumber(ddl.store, one, oids)

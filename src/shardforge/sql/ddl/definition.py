@@ -74,11 +74,10 @@ class KeyDefinition:
 
 @dataclass(slots=True)
 class CheckDefinition:
-    """CHECK as written. `column`: the column whose constraint it is, for its name."""
+    """CHECK as written."""
 
     name: str | None
     expression: Node | None
-    column: str | None = None
     validated: bool = True
     text: str | None = None
     no_inherit: bool = False
@@ -312,7 +311,7 @@ def read_constraint(
         return key
     if kind == "CONSTR_CHECK":
         valid, no_inherit = not node.get("skip_validation"), bool(node.get("is_no_inherit"))
-        into.checks.append(CheckDefinition(name, node["raw_expr"], column, valid, no_inherit=no_inherit))
+        into.checks.append(CheckDefinition(name, node["raw_expr"], valid, no_inherit=no_inherit))
         return None
     if kind == "CONSTR_FOREIGN":
         if node.get("fk_matchtype", "s") == "p":

@@ -43,7 +43,7 @@ _IMPOSSIBLE = {
 
 async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
     """CREATE DOMAIN; `extension`: the one that it belongs to."""
-    schema, name = creation_place(ddl, strings(node["domainname"]))
+    schema, name = await creation_place(ddl, strings(node["domainname"]))
     written = type_name(ddl, node["typeName"])
     below = type_by_oid(written.oid)
     if below.kind not in "bderm" and not is_composite(written.oid):

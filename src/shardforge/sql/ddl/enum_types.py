@@ -25,7 +25,7 @@ LABEL_BYTES_MAX = 63
 
 async def create_enum(ddl: Ddl, node: Node) -> str:
     """CREATE TYPE ... AS ENUM."""
-    schema, name = creation_place(ddl, strings(node["typeName"]))
+    schema, name = await creation_place(ddl, strings(node["typeName"]))
     name = checked_name(name)
     oid = ENUM_OIDS.start + 2 * await ddl.new_oid()
     labels: list[EnumLabel] = []

@@ -57,7 +57,7 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     oid = TableId(await ddl.new_oid())
     index = Index(
         id=oid,
-        name=wanted.name or ddl.free_name(schema, index_names(table, parts, "excl"), taken),
+        name=wanted.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl"), taken),
         number=oid,
         columns=parts,
         predicate=None if wanted.predicate is None else expressions.predicate(ddl, table, wanted.predicate),

@@ -24,6 +24,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.routines.validation import inlined
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.stored.ruleutils import cast_argument, expression_text, is_cast
 from shardforge.sql.types.registry import type_by_oid
@@ -82,7 +83,7 @@ def predicate(ddl: Ddl, table: Table, node: Node) -> str:
     """The text of a partial index's WHERE."""
     expression = _bind_node(ddl, table, node, "index_predicate")
     _require_boolean(ddl, expression, node, "WHERE")
-    _require_immutable(expression, "functions in index predicate must be marked IMMUTABLE")
+    _require_immutable(_planned(ddl, expression), "functions in index predicate must be marked IMMUTABLE")
     return expression_text(expression, column_names(table))
 
 
@@ -91,7 +92,7 @@ def index_key(ddl: Ddl, table: Table, node: Node) -> tuple[int, str | None, int]
     expression = _bind_node(ddl, table, node, "index")
     if isinstance(expression, tree.ColumnRef):
         return expression.column, None, expression.type
-    _require_immutable(expression, "functions in index expression must be marked IMMUTABLE")
+    _require_immutable(_planned(ddl, expression), "functions in index expression must be marked IMMUTABLE")
     return 0, expression_text(expression, column_names(table)), expression.type
 
 
@@ -190,6 +191,24 @@ def policy(ddl: Ddl, table: Table, node: Node) -> None:
 def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
     """A value of the type below as one of the domain, if there is one."""
     return in_domains(Shared(environment(ddl)), value, domain)
+
+
+def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = frozenset()) -> tree.Expression:
+    """The expression as far as its volatility goes: PostgreSQL judges a simple function in SQL by its body.
+
+    `inside`: the functions whose bodies it is in.
+    """
+
+    def opened(part: Any) -> tree.Expression | None:
+        known = ddl.catalog.routines.get(part.proc) if isinstance(part, tree.Call) and part.volatile != "i" else None
+        body = None if known is None or part.proc in inside else inlined(known.routine, environment(ddl))
+        if body is None:
+            return None
+        parts = (_planned(ddl, body, inside | {part.proc}), *(_planned(ddl, arg, inside) for arg in part.args))
+        return tree.Call(part.proc, parts, part.type, volatile="i")
+
+    planned: tree.Expression = walk.rewrite(expression, opened)
+    return planned
 
 
 def _require_immutable(expression: tree.Expression, message: str) -> None:

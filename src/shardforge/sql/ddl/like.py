@@ -131,8 +131,9 @@ async def _add_index(
         columns=parts,
         number=oid,
         include=tuple(ids[i] for i in index.include),
-        name=ddl.free_name(schema, index_names(table, parts, "excl" if index.exclusion else "idx"), taken),
+        name=ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl" if index.exclusion else "idx"), taken),
         constraint_oid=await ddl.new_oid() if index.exclusion else 0,
         parent=0,
+        replica_identity=False,
     )
     return build.with_index(table, copied)

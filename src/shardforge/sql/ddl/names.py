@@ -162,6 +162,13 @@ def schema_for_new(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
     return schema
 
 
+async def schema_or_temporary(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
+    """As `schema_for_new`, for routines and types: these may be made in `pg_temp`."""
+    if schema_name == "pg_temp":
+        return await temporary_schema(ddl)
+    return schema_for_new(ddl, schema_name, name)
+
+
 async def temporary_schema(ddl: Ddl) -> Schema:
     """The session's temporary schema, made when this is its first temporary object."""
     name = f"{TEMPORARY_PREFIX}{ddl.ctx.session_id}"

@@ -28,7 +28,7 @@ _ATTRIBUTES: Final = frozenset(
 
 async def create_range(ddl: Ddl, node: Node) -> str:
     """CREATE TYPE ... AS RANGE."""
-    schema, name = creation_place(ddl, strings(node["typeName"]))
+    schema, name = await creation_place(ddl, strings(node["typeName"]))
     name = checked_name(name)
     given = _given(node)
     if "subtype" not in given:

@@ -16,24 +16,30 @@ from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
-from shardforge.sql.catalog.descriptors import Routine, Schema
+from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
-from shardforge.sql.ddl.names import checked_name, schema_for_new, split_name, strings, temporary_schema
+from shardforge.sql.ddl.names import (
+    checked_name,
+    schema_or_temporary,
+    split_name,
+    strings,
+)
 from shardforge.sql.ddl.routine_uses import uses_of
 from shardforge.sql.ddl.view_query import DependentViews, resolved_source
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.routines.compilation import Types
 from shardforge.sql.routines.python import PYTHON, switched_off
+from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of, symbol_named
 from shardforge.sql.routines.validation import validate
 from shardforge.sql.stored.ruleutils import expression_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-LANGUAGES: Final = ("sql", "plpgsql", PYTHON)
+LANGUAGES: Final = ("sql", "plpgsql", PYTHON, *OF_SYMBOLS)
 _MODES: Final = {
     "FUNC_PARAM_IN": "i",
     "FUNC_PARAM_DEFAULT": "i",
@@ -214,7 +220,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
     procedure = bool(node.get("is_procedure"))
     word = "PROCEDURE" if procedure else "FUNCTION"
     schema_name, name = split_name(ddl, strings(node["funcname"]))
-    schema = await creation_schema(ddl, schema_name, name)
+    schema = await schema_or_temporary(ddl, schema_name, name)
     options = {o["DefElem"]["defname"]: o["DefElem"].get("arg") for o in node.get("options", [])}
     language = (
         options.get("language", {}).get("String", {}).get("sval", "" if "sql_body" not in node else "sql").lower()
@@ -222,15 +228,20 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
     if not language:
         raise QueryError("no language specified", "42P13")
     options["language"] = language
-    if language in ("c", "internal"):
-        raise unsupported(f"LANGUAGE {language}")
     if language not in LANGUAGES:
         raise QueryError(f'language "{language}" does not exist', "42704")
     parameters = parameters_of(ddl, node.get("parameters", []), procedure=procedure)
     result, returns_set, domain = _result(ddl, node, parameters)
     if language == PYTHON:
         _check_python(ddl, result)
-    source, standard = _body(node, options)
+    library = ""
+    if language in OF_SYMBOLS and "as" in options:
+        if ddl.ctx.access is not None:
+            raise QueryError(f"permission denied for language {language}", "42501")
+        library, source = symbol_named(language, strings(options["as"]["List"]["items"]), name)
+        standard = False
+    else:
+        source, standard = _body(node, options)
     routine = Routine(
         id=0,
         name=checked_name(name),
@@ -245,8 +256,12 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
         rows=1000.0 if returns_set else 0.0,
         standard_body=standard,
         owner=ddl.owner,
+        library=library,
+        cost=1.0 if language in OF_SYMBOLS else 100.0,
     )
     routine = _attributes(node.get("options", []), routine)
+    if language in OF_SYMBOLS:
+        call_of(routine)
     await put_routine(ddl, routine, replaces=bool(node.get("replace")))
     return f"CREATE {word}"
 
@@ -264,7 +279,10 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
     else:
         routine = replace(routine, id=await ddl.new_oid())
     if ddl.ctx.checks_bodies and routine.aggregate is None:
-        validate(routine, environment(ddl))
+        seen = environment(ddl)
+        if not routine.standard_body:  # a body that is given as text may call itself
+            seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])
+        validate(routine, seen)
     routine = replace(routine, uses=uses_of(routine, environment(ddl)), source=resolved_source(ddl, routine))
     await ddl.put(routine)
 
@@ -277,13 +295,6 @@ def _check_python(ddl: Ddl, result: int) -> None:
         raise switched_off()
     if result == oids.TRIGGER:
         raise unsupported(f"a trigger function in LANGUAGE {PYTHON}")
-
-
-async def creation_schema(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
-    """Where a routine is made. Raises: 42501 for a schema of the system."""
-    if schema_name == "pg_temp":
-        return await temporary_schema(ddl)
-    return schema_for_new(ddl, schema_name, name)
 
 
 def _same(ddl: Ddl, routine: Routine) -> Routine | None:
@@ -400,7 +411,7 @@ async def rename_routine(ddl: Ddl, target: Node, kind: str, name: str) -> None:
 async def move_routine(ddl: Ddl, target: Node, kind: str, schema_name: str) -> None:
     """ALTER FUNCTION ... SET SCHEMA."""
     old = altered_routine(ddl, target, kind)
-    schema = await creation_schema(ddl, schema_name, old.name)
+    schema = await schema_or_temporary(ddl, schema_name, old.name)
     if schema.id != old.schema_id:
         await _move(ddl, old, replace(old, schema_id=schema.id))
 

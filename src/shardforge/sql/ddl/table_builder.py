@@ -240,8 +240,6 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
     Raises: 42P16 second primary key, 42703 no such column, 42701 a column twice.
     """
     word = "primary key" if wanted.primary else "unique"
-    if wanted.deferrable and wanted.nulls_not_distinct:
-        raise unsupported("a deferrable constraint with NULLS NOT DISTINCT")
     if wanted.primary and primary_key(table) is not None:
         raise QueryError(
             f'multiple primary keys for table "{table.name}" are not allowed', "42P16", position=wanted.position
@@ -348,9 +346,7 @@ async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
         text, used = wanted.text, set()
     name = wanted.name
     if name is None:
-        column = wanted.column
-        if column is None and len(used) == 1:
-            column = next(c.name for c in table.columns if c.id in used)
+        column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None
         name = _free(object_names(table.name, column, "check"), names)
     if wanted.no_inherit and table.partitioning is not None:
         raise QueryError(f'cannot add NO INHERIT constraint to partitioned table "{table.name}"', "42P16")

@@ -16,18 +16,16 @@ from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import types_below, visible_types
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import schema_for_new, split_name, strings
+from shardforge.sql.ddl.names import schema_or_temporary, split_name, strings
 from shardforge.sql.types.registry import type_by_oid, type_named
 
 Kind = TypeVar("Kind", Enum, Domain, RangeType, CompositeType)
 
 
-def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
-    """Where a new type of that name goes. Raises: 42710, 42501, 0A000."""
+async def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
+    """Where a new type of that name goes. Raises: 42710, 42501."""
     schema_name, name = split_name(ddl, names)
-    schema = schema_for_new(ddl, schema_name, name)
-    if schema.temporary_session:
-        raise unsupported("a temporary type")
+    schema = await schema_or_temporary(ddl, schema_name, name)
     _ensure_free(ddl, schema, name)
     return schema, name
 

@@ -58,7 +58,8 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
         found = next(w for w in writer.indexes if w.index.id == index.id)
         values, types = found.values(row, ctx), found.types
     names = ", ".join(
-        column_of(table, part.column_id).name if part.column_id else (part.expression or "") for part in index.columns
+        column_of(table, part.column_id).name if part.column_id else ctx.eval.catalog.visible(part.expression)
+        for part in index.columns
     )
     shown = _shown_values(types, values, ctx.eval.settings)
     return QueryError(

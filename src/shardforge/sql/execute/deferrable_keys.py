@@ -113,7 +113,9 @@ class _Key:
 
     def _guard_of(self, row: Row, ctx: Any) -> bytes | None:
         values = self._index.values(row, ctx)
-        return None if None in values else self._guard.unique_key(values, self._index.shard(row))
+        if None in values and not self._index.index.nulls_not_distinct:
+            return None
+        return self._guard.unique_key(values, self._index.shard(row))
 
     async def check(self, due: dict[bytes, Row], run: Run) -> None:
         """Count the rows of these keys. Raises: 23505."""
@@ -132,7 +134,7 @@ class _Key:
 
     async def _count(self, row: Row, run: Run) -> int:
         values = self._index.values(row, run)
-        spans = self._index.space.spans(values, shard=self._index.shard(row) or None)
+        spans = self._index.space.spans_of_key(values, self._index.shard(row) or None)
         count = 0
         async for chunk in run.transaction.scan_spans(spans):
             count += len(chunk)

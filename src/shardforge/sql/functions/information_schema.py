@@ -1,4 +1,5 @@
-"""The functions of `information_schema`, by which drivers read keys and the lengths of types.
+"""The functions of `information_schema`, by which drivers read keys and the lengths of types; `varchartypmodin` and
+its kin, which give the number that stands for such a length.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """
@@ -6,11 +7,13 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from shardforge.sql import pgdata
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.registry import format_type
+from shardforge.sql.types.integers import parse_int4
+from shardforge.sql.types.registry import format_type, typmod_in
 from shardforge.sql.types.values import Array
 
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
@@ -106,3 +109,12 @@ def interval_type(oid: int, typmod: int) -> str | None:
     if oid != _INTERVAL:
         return None
     return re.sub(r"^interval[()0-9]* ?", "", format_type(oid, typmod)).upper()
+
+
+def _modifier_reader(oid: int) -> Callable[[Array], int]:
+    return lambda given: typmod_in(oid, [parse_int4(item or "") for item in given.elements])
+
+
+for _type in pgdata.types():
+    if _type.typmodin != "-" and not _type.typelem:
+        implements(_type.typmodin)(_modifier_reader(_type.oid))

@@ -102,6 +102,20 @@ def current_schemas(context: EvalContext, implicit: bool) -> Any:
     return Array(tuple(context.catalog.current_schemas(implicit)))
 
 
+@implements("pg_my_temp_schema", context=True)
+def pg_my_temp_schema(context: EvalContext) -> int:
+    """The session's temporary schema; 0 while it has none."""
+    own = context.session.process_id
+    return next((int(s.id) for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
+
+
+@implements("pg_is_other_temp_schema", context=True)
+def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
+    """Whether it is the temporary schema of another session."""
+    schema = context.catalog.snapshot.schema_by_id(oid)
+    return schema is not None and schema.temporary_session not in (0, context.session.process_id)
+
+
 _SIGNAL_BACKEND = 4200
 
 
@@ -193,9 +207,7 @@ def last_replayed(context: EvalContext) -> int | None:
 
 implements("pg_jit_available")(lambda: False)
 implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.reads_past))
-implements("pg_my_temp_schema")(lambda: 0)
 implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
-implements("pg_is_other_temp_schema")(lambda oid: False)
 implements("inet_client_port", "inet_server_port", "inet_server_addr")(lambda: None)
 implements("inet_client_addr", context=True)(lambda context: client_address(context.session.client))
 implements("pg_tablespace_location")(lambda oid: "")

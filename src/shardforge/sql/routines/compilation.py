@@ -9,6 +9,8 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, polymorphic, resolve_type_name
 from shardforge.sql.bind.typenames import WrittenType
@@ -22,10 +24,12 @@ from shardforge.sql.routines.parser import Parser
 from shardforge.sql.routines.python import PYTHON
 from shardforge.sql.routines.reader import TypeOf
 from shardforge.sql.routines.scanner import scan
+from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
+from shardforge.storedtypes import is_composite
 
 _CURRENT_OF: Final = re.compile(r"\bcurrent\s+of\b", re.IGNORECASE)
 
@@ -66,10 +70,13 @@ class Types:
     def _relation(self, parts: Sequence[str]) -> int:
         catalog, schema = self._environment.catalog, parts[-2] if len(parts) > 1 else None
         relation = catalog.relation(schema, parts[-1], self._environment.search_path)
-        if relation is None:
+        if relation is not None:
+            type_oid: int = getattr(relation, "type_oid", 0)
+            return type_oid
+        composite = catalog.user_type(schema, parts[-1], self._environment.search_path)
+        if not is_composite(composite):
             raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
-        type_oid: int = getattr(relation, "type_oid", 0)
-        return type_oid
+        return composite
 
     def column_type(self, parts: Sequence[str]) -> WrittenType:
         """The type of `table.column%TYPE`. Raises: 42703 and its kin."""
@@ -119,6 +126,8 @@ def compiled(
     routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment, *, kind: str = "function"
 ) -> Compiled:
     """The routine for arguments of these types. Raises: 42601 and its kin."""
+    if routine.language in OF_SYMBOLS:
+        routine = replace(routine, language="sql", source=call_of(routine))
     names = Names(label=routine.name)
     variables, outputs = _declare(routine.parameters, arg_types, names)
     result, fields = _result(routine, result, variables, outputs, environment.catalog)

@@ -11,15 +11,19 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.pathways import Coercion, can_coerce
 from shardforge.sql.bind.polymorphic import TYPES as POLYMORPHIC
-from shardforge.sql.bind.tree import OutputColumn, Query
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs
 from shardforge.sql.parse import Node, parse
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.python import PYTHON, check
+from shardforge.sql.routines.symbols import OF_SYMBOLS
+from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.triggers import trigger_body
 from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.stored.rules import select
@@ -71,7 +75,7 @@ def validate(routine: Routine, environment: BindEnvironment) -> None:
     """Raise what is wrong with the body of a routine."""
     types = [p.type_oid for p in inputs(routine)]
     _check_polymorphic([routine.result_type, *(p.type_oid for p in outputs(routine))], types)
-    if routine.language == "sql":
+    if routine.language in ("sql", *OF_SYMBOLS):
         if not any(oid in POLYMORPHIC for oid in types):
             body = compiled(routine, types, routine.result_type, environment)
             try:
@@ -129,6 +133,28 @@ def _check_returns(body: Compiled, routine: Routine) -> None:
             raise QueryError(f"RETURN cannot have a parameter in {place}", state, hint=hint)
 
 
+def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None:
+    """The expression that PostgreSQL's planner puts in place of a call; None for a function that it would call."""
+    types = [p.type_oid for p in inputs(routine)]
+    plain = not (routine.returns_set or routine.security_definer or routine.settings)
+    if routine.language != "sql" or not plain or any(oid in POLYMORPHIC for oid in types):
+        return None
+    body = compiled(routine, types, routine.result_type, environment)
+    query = parse(body.statements[0].text)[0].node.get("SelectStmt", {}) if len(body.statements) == 1 else {}
+    if len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
+        return None
+    _declare(body, body.statements[0], environment)
+    try:
+        return bind_in(Scope(Shared(environment)), query["targetList"][0]["ResTarget"]["val"], "index")
+    except QueryError:  # it has a subquery, an aggregate or a set
+        return None
+
+
+def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:
+    environment.parameter_types = [variable.type for variable in body.variables]
+    environment.variables = Meaning(fragment.names, body.variables, {}, environment.catalog, preferred="column")
+
+
 def _answer(node: Node, environment: BindEnvironment) -> Node | None:
     """The statement or, where its relation has rules, a query like its RETURNING; None: it returns nothing."""
     kind, inner = next(iter(node.items()))
@@ -152,8 +178,7 @@ def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
         answer = _answer(node, environment)
         if answer is None:
             continue
-        environment.parameter_types = [variable.type for variable in body.variables]
-        environment.variables = Meaning(fragment.names, body.variables, {}, environment.catalog, preferred="column")
+        _declare(body, fragment, environment)
         bound = bind_statement(answer, environment)
         last = bound.outputs if isinstance(bound, Query) else bound.returning
     if body.result == oids.VOID:

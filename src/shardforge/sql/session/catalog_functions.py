@@ -310,7 +310,7 @@ class CatalogFunctions(SearchObjects):
                 volatility=proc.provolatile,
                 strict=proc.proisstrict,
                 parallel="s",
-                cost=100.0,
+                cost=1.0 if proc.prolang in ("c", "internal") else 100.0,
             )
         else:
             routine = known.routine

@@ -10,13 +10,12 @@ from functools import lru_cache
 from itertools import count
 from typing import Final
 
-from shardforge.sql import pgdata
 from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.catalog.descriptors import IndexColumn, Table
-from shardforge.sql.catalog.extensions import STORED_EXTENSION
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.parse import parse_expression
 
-_OF_EXTENSION: Final = STORED_EXTENSION.removeprefix("pg_catalog.")
 NAME_MAX: Final = 63
 """Characters of a name that are kept."""
 
@@ -45,7 +44,7 @@ def object_names(first: str, second: str | None, label: str) -> Iterator[str]:
         yield object_name(first, second, f"{label}{number}")
 
 
-def column_labels(table: Table, parts: Iterable[IndexColumn]) -> list[str]:
+def column_labels(catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexColumn]) -> list[str]:
     """The name of each index column: its column's, its function's, or `expr`, made different by numbers."""
     by_id = {c.id: c.name for c in table.columns}
     labels: list[str] = []
@@ -53,7 +52,7 @@ def column_labels(table: Table, parts: Iterable[IndexColumn]) -> list[str]:
         if part.column_id:
             base = by_id[part.column_id]
         else:
-            base = _expression_name(part.expression or "")
+            base = _expression_name(visible_types(part.expression or "", catalog, ()))
         name, number = base, 0
         while name in labels:
             number += 1
@@ -66,13 +65,11 @@ def column_labels(table: Table, parts: Iterable[IndexColumn]) -> list[str]:
 def _expression_name(expression: str) -> str:
     """What an output column of that expression is called, or `expr`."""
     name = column_name(parse_expression(expression))
-    number = name.removeprefix(_OF_EXTENSION)
-    proc = pgdata.proc_by_oid(int(number)) if name != number and number.isdecimal() else None
-    if proc is not None:
-        return proc.proname
     return "expr" if name == UNNAMED else name
 
 
-def index_names(table: Table, parts: Iterable[IndexColumn], label: str = "idx") -> Iterator[str]:
+def index_names(
+    catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexColumn], label: str = "idx"
+) -> Iterator[str]:
     """The names to try for an index that was given none."""
-    return object_names(table.name, "_".join(column_labels(table, parts)), label)
+    return object_names(table.name, "_".join(column_labels(catalog, table, parts)), label)

@@ -19,10 +19,11 @@ def body_text(routine: Routine) -> str:
     """What follows the options: AS with the source in dollar quotes, or the body of SQL's standard."""
     if routine.standard_body:
         return standard_body(routine)
+    library = f"{quote_literal(routine.library)}, " if routine.library else ""
     tag = "$function" if routine.kind == "f" else "$procedure"
     while tag in routine.source:
         tag += "x"
-    return f"AS {tag}${routine.source}{tag}$"
+    return f"AS {library}{tag}${routine.source}{tag}$"
 
 
 def standard_body(routine: Routine) -> str:
@@ -46,7 +47,7 @@ def options_text(routine: Routine) -> str:
     options += " STRICT" if routine.strict else ""
     options += " SECURITY DEFINER" if routine.security_definer else ""
     options += " LEAKPROOF" if routine.leakproof else ""
-    if routine.cost != 100:
+    if routine.cost != (1 if routine.language in ("c", "internal") else 100):
         options += f" COST {routine.cost:g}"
     if routine.rows not in (0, 1000):
         options += f" ROWS {routine.rows:g}"

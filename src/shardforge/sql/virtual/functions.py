@@ -93,6 +93,7 @@ def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
             "pronargs": len(given),
             "proargtypes": vector([p.declared for p in given]),
             "prosrc": "" if routine.standard_body else routine.source,
+            "probin": routine.library or None,
             "prosqlbody": standard_body(routine) if routine.standard_body else None,
             "proconfig": Array(tuple(f"{name}={value}" for name, value in routine.settings))
             if routine.settings

@@ -71,7 +71,7 @@ def _index(table: Table, index: Index) -> Record:
         "indcheckxmin": False,
         "indisready": True,
         "indislive": True,
-        "indisreplident": False,
+        "indisreplident": index.replica_identity,
         "indkey": vector([p.column_id for p in index.columns] + list(index.include)),
         "indcollation": vector([_collation(table, p) for p in index.columns]),
         "indclass": vector([_class(index, p) for p in index.columns]),

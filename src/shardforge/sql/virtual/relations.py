@@ -144,7 +144,7 @@ def _system_classes() -> tuple[Record, ...]:
 
 def persistence(relation: Any) -> str:
     """pg_class.relpersistence."""
-    return "t" if relation.temporary_session else "p"
+    return "t" if relation.temporary_session else "u" if isinstance(relation, Table) and relation.unlogged else "p"
 
 
 @rows_of("pg_class")
@@ -191,7 +191,7 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
                 relhastriggers=bool(relation.foreign_keys or relation.referenced_by or relation.triggers),
                 relrowsecurity=relation.row_security,
                 relforcerowsecurity=relation.forces_row_security,
-                relreplident="d",
+                relreplident=relation.replica_identity,
                 reloptions=Array(relation.options) if relation.options else None,
                 relfilenode=0 if relation.partitioning else relation.storage_id,
             )
@@ -349,12 +349,12 @@ def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
             for name, type_oid, number in _SYSTEM_COLUMNS:
                 yield _attribute(relation.id, number, name, type_oid, attnotnull=True)
             for index in visible_indexes(relation):
-                yield from _index_attributes(relation, index)
+                yield from _index_attributes(ctx.snapshot, relation, index)
 
 
-def _index_attributes(table: Table, index: Index) -> Iterator[Record]:
+def _index_attributes(snapshot: CatalogSnapshot, table: Table, index: Index) -> Iterator[Record]:
     by_id = {column.id: column for column in table.columns}
-    labels = column_labels(table, index.columns)
+    labels = column_labels(snapshot, table, index.columns)
     for number, (part, label) in enumerate(zip(index.columns, labels, strict=True), start=1):
         typmod = by_id[part.column_id].typmod if part.column_id else -1
         yield _attribute(index.id, number, label, part.type_oid, atttypmod=typmod)

@@ -1,0 +1,53 @@
+"""LANGUAGE internal and LANGUAGE c: another name for a function that PostgreSQL or one of its extensions has.
+
+No file is loaded. Applications use this to declare such a function anew, most often `unaccent` as IMMUTABLE.
+Source: PostgreSQL 15, src/backend/commands/functioncmds.c (interpret_AS_clause), catalog/pg_proc.c.
+"""
+
+from __future__ import annotations
+
+from pathlib import PurePosixPath
+from typing import Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.extensions import STORED_EXTENSION
+from shardforge.sql.catalog.quoting import quote_qualified
+from shardforge.sql.catalog.routines import row_of
+from shardforge.sql.functions.registry import is_implemented
+
+OF_SYMBOLS: Final = ("c", "internal")
+"""The languages whose source is the name of a function in C."""
+
+
+def symbol_named(language: str, given: list[str], name: str) -> tuple[str, str]:
+    """(file, function in it) by the texts behind AS; `name` is that of the new function. Raises: 42P13."""
+    if language == "c":
+        return given[0], given[1] if len(given) > 1 else name
+    if len(given) > 1:
+        raise QueryError(f'only one AS item needed for language "{language}"', "42P13")
+    return "", given[0] or name
+
+
+def call_of(routine: Routine) -> str:
+    """A body in SQL that does what the routine's function does. Raises: 42883, 0A000."""
+    extension = PurePosixPath(routine.library).stem
+    if routine.language == "c" and extension not in pgdata.extensions():
+        raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c takes the files of extensions only.")
+    named = [row for row in pgdata.procs(extension) if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
+    if not named and routine.language == "internal":
+        raise QueryError(f'there is no built-in function named "{routine.source}"', "42883")
+    wanted = _shape(row_of(routine))
+    found = next((row for row in named if _shape(row) == wanted and is_implemented(row)), None)
+    if found is None:
+        raise unsupported(f'function "{routine.source}" in LANGUAGE {routine.language} with these types')
+    name = f"{STORED_EXTENSION}{found.oid}" if extension else quote_qualified("pg_catalog", found.proname)
+    arguments = [f"${number}" for number in range(1, found.pronargs + 1)]
+    if found.provariadic:
+        arguments[-1] = f"VARIADIC {arguments[-1]}"
+    return f"SELECT * FROM {name}({', '.join(arguments)})"
+
+
+def _shape(row: pgdata.ProcRow) -> tuple[object, ...]:
+    return row.prokind, row.proargtypes, row.proallargtypes, row.prorettype, row.proretset
