@@ -14,7 +14,8 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.hstore import Hstore, hstore_of
-from shardforge.sql.types.registry import output_function, sort_key
+from shardforge.sql.types.record import composite_fields
+from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
 from shardforge.sql.types.values import Array, Jsonb, Record
 
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?")
@@ -73,6 +74,35 @@ def from_record(context: EvalContext, row: Record | None) -> Hstore | None:
         (name, None if value is None else output_function(oid, context.settings)(value))
         for name, oid, value in zip(names, row.types, row, strict=True)
     )
+
+
+@implements("hstore_populate_record", context=True, typed=True)
+def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..., Record | None]:
+    """A row with the fields that an hstore has keys for read from its values. Raises: 42804."""
+    del result_type
+    oid = arg_types[0]
+    if oid != oids.RECORD and not is_row_type(oid):
+        raise QueryError("first argument must be a rowtype", "42804")
+
+    def populated(context: EvalContext, row: Record | None, pairs: Hstore | None) -> Record | None:
+        if pairs is None:
+            return row
+        if oid != oids.RECORD:
+            fields = composite_fields(context.settings, oid)
+        elif row is not None:
+            fields = tuple((name, kind, -1) for name, kind in zip(row.names, row.types, strict=True))
+        else:
+            raise QueryError("record type has not been registered", "42809")
+        texts = dict(pairs)
+        values = [None] * len(fields) if row is None else list(row)
+        for place, (name, kind, typmod) in enumerate(fields):
+            if name in texts:
+                text = texts[name]
+                value = None if text is None else input_function(kind, context.settings)(text)
+                values[place] = apply_typmod(kind, typmod, value, explicit=False)
+        return Record(values, tuple(kind for _, kind, _ in fields), tuple(name for name, _, _ in fields))
+
+    return populated
 
 
 # ---------------------------------------------------------------- asking
