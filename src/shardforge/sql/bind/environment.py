@@ -25,6 +25,8 @@ class NameUses:
     """By id() of an A_Indirection: itself, and the fields that its `*` stands for."""
     functions: dict[int, tuple[Any, int]] = field(default_factory=dict)
     """By id() of a FuncCall: itself, and the oid of the function, where that is none of PostgreSQL's own."""
+    operators: dict[int, tuple[Any, int]] = field(default_factory=dict)
+    """By id() of an A_Expr: itself, and the oid of the operator's function, where that is an extension's."""
     steps: dict[int, tuple[Any, int, int]] = field(default_factory=dict)
     """By id() of a step of an A_Indirection: itself, and the (relation, column) whose field it selects from a row."""
     columns: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)

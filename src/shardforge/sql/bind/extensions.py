@@ -19,7 +19,7 @@ def sources(shared: Shared, name: Sequence[str]) -> frozenset[str]:
     """PostgreSQL's own ("") and the extensions in whose objects a possibly qualified name is looked up."""
     catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
     if catalog is None or shared.silent:
-        return STORED if catalog is None or catalog.extensions.named("intarray") is None else EVERY
+        return STORED if len(name) == 1 or name[-2] == "pg_catalog" else EVERY
     if len(name) == 1:
         return pgdata.CORE | catalog.sources(shared.env.search_path)
     return pgdata.CORE if name[-2] == "pg_catalog" else catalog.sources(name[-2:-1])

@@ -167,9 +167,18 @@ def make_equality(
 # ---------------------------------------------------------------- A_Expr
 
 
+_WITH_SCHEMA = frozenset({"AEXPR_OP", "AEXPR_OP_ANY", "AEXPR_OP_ALL", "AEXPR_LIKE", "AEXPR_ILIKE"})
+"""What can be written as OPERATOR(schema.name)."""
+
+
 @binds("A_Expr")
 def _bind_a_expr(scope: Scope, node: Node) -> Expression:
-    return _KINDS[node.get("kind", "AEXPR_OP")](scope, node)
+    kind = node.get("kind", "AEXPR_OP")
+    bound = _KINDS[kind](scope, node)
+    uses = scope.shared.env.names
+    if uses is not None and kind in _WITH_SCHEMA and getattr(bound, "proc", 0) in pgdata.EXTENSION_OIDS:
+        uses.operators[id(node)] = (node, getattr(bound, "proc", 0))
+    return bound
 
 
 def _row_items(node: Node | None) -> list[Node] | None:

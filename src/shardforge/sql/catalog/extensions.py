@@ -16,7 +16,7 @@ STORED_EXTENSION: Final = "pg_catalog.extension_"
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
 """All that there are."""
 STORED: Final = EVERY - {"intarray"}
-"""What stored text may name in any database. intarray has operators that hide PostgreSQL's own, such as `@>`."""
+"""What a bare name in stored text may mean. intarray has operators that hide PostgreSQL's own, such as `@>`."""
 
 
 class Extensions:

@@ -40,6 +40,7 @@ STORED_FIELD: Final = re.compile(r"pg_catalog\.field_(\d+)_(\d+)_(\d+)_(-?\d+)")
 _FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
 _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN, STORED_EXTENSION)
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
+_OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
 _CONSTANT: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(STORED_ENUM) + r"(\d+)")
 
@@ -75,11 +76,17 @@ def extension_name(oid: int, catalog: CatalogSnapshot, search_path: Sequence[str
     if owner is None or found is None:
         return None
     name = found.name if isinstance(found, SqlType) else found.proname
-    if owner.name in catalog.sources(search_path):
-        return quote_identifier(name)
+    return quote_qualified(hidden_schema(owner.name, catalog, search_path), name)
+
+
+def hidden_schema(extension: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str | None:
+    """The schema of an extension of the database, if the search path does not have it."""
+    owner = catalog.extensions.named(extension)
+    if owner is None or extension in catalog.sources(search_path):
+        return None
     schema = catalog.schema_by_id(owner.schema_id)
     assert schema is not None, "an extension's schema exists while the extension does"
-    return quote_qualified(schema.name, name)
+    return schema.name
 
 
 def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
@@ -107,6 +114,10 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
         known = catalog.routines.get(int(match[1]))
         return match[0] if known is None else routine_name(known.routine, catalog, search_path)
 
+    def operator(match: re.Match[str]) -> str:
+        schema = hidden_schema(pgdata.extension_of(int(match[1])), catalog, search_path)
+        return match[2] if schema is None else f"OPERATOR({quote_identifier(schema)}.{match[2]})"
+
     def field(match: re.Match[str]) -> str:
         row = catalog.row_type(int(match[1]))
         return match[0] if row is None else quote_identifier(row.columns[int(match[2])].name)
@@ -114,7 +125,8 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     text = visible_objects(text, catalog, search_path)
     if "pg_catalog." not in text:
         return text
-    return _ROUTINE.sub(called, _NAMED.sub(named, _CONSTANT.sub(constant, _FIELD.sub(field, text))))
+    text = _FIELD.sub(field, _OPERATOR.sub(operator, text))
+    return _ROUTINE.sub(called, _NAMED.sub(named, _CONSTANT.sub(constant, text)))
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:

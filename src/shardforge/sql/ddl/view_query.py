@@ -20,11 +20,14 @@ from shardforge.sql.bind.names import column_name
 from shardforge.sql.catalog.descriptors import Policy, Routine, Table, View
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.routine_bodies import BodyStatement, source_of, statements_of
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
+from shardforge.sql.pgdata import extension_of
+from shardforge.sql.types.registry import extension_type
 
 if TYPE_CHECKING:
     from shardforge.sql.ddl.rules import RenamedRules
@@ -165,6 +168,8 @@ class NameResolver:
         if id(node) in self._uses.functions:
             made = {key: self.visit(value) for key, value in node.items() if key != "funcname"}
             return {"funcname": self._function(node), **made}
+        if id(node) in self._uses.operators:
+            return self._operator(node)
         return {key: self._type(value) if key == "typeName" else self.visit(value) for key, value in node.items()}
 
     def _without_schema(self, node: Node) -> Node:
@@ -188,6 +193,17 @@ class NameResolver:
         schema = catalog.schema_by_id(schema_id)
         names: list[Node] = node["funcname"][-1:] if routine is None else [{"String": {"sval": routine.routine.name}}]
         return names if schema is None else [{"String": {"sval": schema.name}}, *names]
+
+    def _operator(self, node: Node) -> Node:
+        """An operator of an extension, with the schema that this has now."""
+        made = {key: self.visit(value) for key, value in node.items()}
+        if made["kind"] in ("AEXPR_LIKE", "AEXPR_ILIKE"):
+            made["kind"] = "AEXPR_OP"
+        return {**made, "name": self._of_extension(self._uses.operators[id(node)][1], node["name"])}
+
+    def _of_extension(self, oid: int, names: list[Node]) -> list[Node]:
+        schema = hidden_schema(extension_of(oid), self._ddl.catalog, ())
+        return names if schema is None else [{"String": {"sval": schema}}, names[-1]]
 
     def _field(self, node: Node) -> Node:
         """The selection of a field, by the name that the column has now."""
@@ -221,7 +237,11 @@ class NameResolver:
         return [self.visit(item)]
 
     def _type(self, name: Node) -> Node:
-        """A type's name, with its schema when it is an enum or a domain."""
+        """A type's name, with its schema when it is an enum, a domain or a type of an extension."""
+        last = name["names"][-1]["String"]["sval"]
+        shipped = extension_type(last)
+        if shipped is not None and all(known.name != last for known in self._ddl.catalog.types()):
+            return {**name, "names": self._of_extension(shipped.oid, name["names"])}
         written = resolve_type_name(name, expressions.environment(self._ddl))
         found = self._ddl.catalog.type_by_id(written.domain or written.oid)
         if found is None:

@@ -23,9 +23,10 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, visible_objects
+from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
-from shardforge.sql.catalog.typenames import user_type_name, visible_types
+from shardforge.sql.catalog.typenames import hidden_schema, user_type_name, visible_types
 from shardforge.sql.stored.expressions import bind_stored, columns_of
 from shardforge.sql.stored.layout import laid_out
 from shardforge.sql.stored.ruleutils import expression_text, visible_names
@@ -140,7 +141,7 @@ class Definitions:
             if part.collation:
                 text += f" COLLATE {self.collation(part.collation)}"
             if part.operator_class:
-                text += f" {quote_identifier(part.operator_class)}"
+                text += f" {self._operator_class(index.method, part)}"
             if part.descending:
                 text += " DESC" if part.nulls_first else " DESC NULLS LAST"
             elif part.nulls_first:
@@ -163,6 +164,11 @@ class Definitions:
         if index.predicate is not None:
             text += f" WHERE {self.expression(table, index.predicate, pretty=pretty)}"
         return text
+
+    def _operator_class(self, method: str, part: IndexColumn) -> str:
+        known = class_of(method, part)
+        schema = None if known is None else hidden_schema(known.extension, self._snapshot, self._search_path)
+        return quote_qualified(schema, part.operator_class)
 
     def partition_key(self, table: Table) -> str | None:
         """What stands behind PARTITION BY."""

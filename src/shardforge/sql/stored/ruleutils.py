@@ -20,7 +20,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.range_calls import is_constructor
 from shardforge.sql.catalog.collations import BYTE_ORDERS
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.extensions import STORED, STORED_EXTENSION
+from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.typenames import STORED_DOMAIN, stored_cast, stored_field
@@ -65,7 +65,13 @@ def _operator_of(proc: int) -> str | None:
 
 @cache
 def _operators() -> dict[int, str]:
-    return {row.oprcode: row.oprname for source in sorted(STORED, reverse=True) for row in pgdata.operators(source)}
+    return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
+
+
+def _spelled(proc: int) -> str:
+    """The operator of a function as stored text has it: that of an extension behind the function's oid."""
+    name = _operator_of(proc) or "="
+    return f"OPERATOR({STORED_EXTENSION}{proc}.{name})" if proc in pgdata.EXTENSION_OIDS else name
 
 
 def is_cast(expression: tree.Expression) -> bool:
@@ -164,7 +170,7 @@ class _Printer:
             case tree.Subscript():
                 return self._subscript(e)
             case tree.ScalarArrayOp():
-                operator = _operator_of(e.proc) or "="
+                operator = _spelled(e.proc)
                 word = "ANY" if e.use_or else "ALL"
                 left, right = self._inner(e.left, e), self._inner(e.array, e)
                 return self._outer(f"{left} {operator} {word} ({right})")
@@ -191,12 +197,12 @@ class _Printer:
         operator = _operator_of(e.proc)
         if operator is not None and len(e.args) == 2:
             left, right = self._inner(e.args[0], e), self._inner(e.args[1], e)
-            return self._outer(f"{left} {operator} {right}")
+            return self._outer(f"{left} {_spelled(e.proc)} {right}")
         if operator is not None and len(e.args) == 1:
             operand = self._inner(e.args[0], e)
             if operator == "-" and operand.replace(".", "").isdigit():  # a sign before a bare number would belong to it
                 operand = f"'{operand}'::{format_type(e.args[0].type)}"
-            return self._outer(f"{operator} {operand}")
+            return self._outer(f"{_spelled(e.proc)} {operand}")
         special = _SQL_SYNTAX.get(e.name)
         if special is not None:
             return special(self, e)

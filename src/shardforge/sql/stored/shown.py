@@ -21,7 +21,7 @@ def plain_strings(text: str) -> str:
 
 def without_schemas(query: str, is_found: Callable[[str, str], bool], path: Sequence[str]) -> str:
     """A query with the schemas of its relations left out, where `is_found` says that the bare name means the same, and
-    those of its functions, where they are on the path."""
+    those of its functions, operators and types, where they are on the path."""
     [statement] = parse(query)
     ctes = set[str]()
     changed = False
@@ -47,9 +47,10 @@ def without_schemas(query: str, is_found: Callable[[str, str], bool], path: Sequ
         if schema is not None and name is not None and name not in ctes and is_found(schema, name):
             del found["schemaname"]
             changed = True
-        called = node.get("funcname", ())
-        if len(called) == 2 and called[0]["String"]["sval"] in path:
-            found["funcname"] = called[1:]
+        key = "name" if "rexpr" in node else "names" if "typemod" in node else "funcname"
+        named = node.get(key, ())
+        if len(named) == 2 and named[0]["String"]["sval"] in path and named[0]["String"]["sval"] != "pg_catalog":
+            found[key] = named[1:]
             changed = True
         return found
 

@@ -108,8 +108,21 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
             yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
     yield from _rule_depends(ctx)
     yield from _extension_depends(ctx)
+    yield from _type_depends(ctx)
+
+
+def _type_depends(ctx: VirtualContext) -> Iterator[Record]:
+    """What types and casts are made of, which has to be there before them."""
     for known in ctx.snapshot.types():
         yield _depends(TYPE, known.id, NAMESPACE, known.schema_id, "n")
+    for composite in ctx.snapshot.user_types.composites():
+        yield _depends(CLASS, composite.id, TYPE, composite.id, "i")
+        for column in composite.columns:
+            for used in type_below(column.domain or column.type_oid):
+                yield _depends(CLASS, composite.id, TYPE, used, "n", sub=column.id)
+    for known_routine, cast in ctx.snapshot.routines.casts.values():
+        if ctx.snapshot.routines.get(known_routine.routine.id) is not None:
+            yield _depends(CAST, cast.oid, PROC, known_routine.routine.id, "n")
     for domain in ctx.snapshot.domains():
         for used in type_below(domain.parent or domain.type_oid):
             yield _depends(TYPE, domain.id, TYPE, used, "n")

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, rows_of
-from shardforge.storedtypes import multirange_of
+from shardforge.storedtypes import is_composite, multirange_of
 
 _RANGES: Final = (
     # range, subtype, multirange, collation, operator class
@@ -192,9 +192,11 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
 
 def _below(oid: int) -> Record:
     """The row of the type that a domain is made of; an enum's has what matters of int4's."""
-    found = {row["oid"]: row for row in _system_types()}
+    found = {row["oid"]: row for row in (*_system_types(), *_extension_types(pgdata.extension_of(oid)))}
     if oid in found:
         return found[oid]
+    if is_composite(oid):
+        return {**found[oids.RECORD], "typcategory": "C"}
     return {**found[oids.INT4], "typcategory": "E", "typoutput": function_named("enum_out")}
 
 
