@@ -186,6 +186,22 @@ def split(text: str, separator: str) -> list[str]:
     return found + text[start:].split(separator)
 
 
+def replaced(text: str, old: str, new: str) -> str:
+    """`text.replace(old, new)`, where `old` is not empty."""
+    if len(text) <= SMALL:
+        return text.replace(old, new)
+    found, start = "", 0
+    while len(text) - start > SMALL + len(old):
+        some = text[start : start + SMALL + len(old)].split(old)
+        left = min(len(some[-1]), len(old) - 1)  # an occurrence may be cut
+        some[-1] = some[-1][: len(some[-1]) - left]
+        found += new.join(some)
+        start += SMALL + len(old) - left
+        breathe()
+    found += text[start:].replace(old, new)
+    return found
+
+
 def count(data: Any, sought: Any) -> int:
     """`data.count(sought)`, for one character or byte."""
     found = 0

@@ -47,6 +47,14 @@ def test_texts_are_split_and_joined_in_portions(separator: str, monkeypatch: pyt
         assert copies.enclosed("{", parts, separator, "}") == "{" + text + "}"
 
 
+@pytest.mark.parametrize("old", [",", ",,", "a,", "aba", "abababa,a"])
+def test_texts_are_replaced_across_the_edges_of_portions(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copies, "SMALL", 3)
+    for shift in range(8):
+        text = "x" * shift + "a,b,,c,,,abababa,aba,ababababababa,a,,"
+        assert copies.replaced(text, old, "<>") == text.replace(old, "<>")
+
+
 def test_only_the_piece_at_the_edge_is_copied() -> None:
     pieces = [b"abc", b"defg", b"hij"]
     first, rest = copies.divided(pieces, 5)

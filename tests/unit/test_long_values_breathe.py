@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import registry as types
@@ -51,6 +52,7 @@ WORDS = "word, " * PARTS
 ITEMS = "[" + ",".join(['{"a": 1}'] * PARTS) + "]"
 TREE = Jsonb([{"a": "1"}] * PARTS)
 CALLS: dict[str, tuple[Any, ...]] = {
+    "encode(bytea,text)": (WORDS.encode() * EACH, "escape"),
     "initcap(text)": (WORDS,),
     "json_array_length(json)": (ITEMS,),
     "json_object_field_text(json,text)": ('{"a":' + ITEMS + "}", "a"),
@@ -59,8 +61,10 @@ CALLS: dict[str, tuple[Any, ...]] = {
     "jsonb_strip_nulls(jsonb)": (TREE,),
     "jsonb_exists_any(jsonb,text[])": (TREE, Array(("x",) * PARTS)),
     "like_escape(text,text)": (WORDS, "o"),
+    "replace(text,text,text)": (WORDS * EACH, "o", "0"),
     "similar_to_escape(text,text)": (WORDS, "o"),
     "textlike(text,text)": ("x", "%a_" * PARTS),
+    "texticlike(text,text)": ("a" * 10 * PARTS, "%" + "a_" * 50 + "b%"),
     "textregexeq(text,text)": ("x", "ab*" * PARTS),
     "to_date(text,text)": ("2020", "x" * PARTS),
     "translate(text,text,text)": ("x", WORDS, "y"),
@@ -81,3 +85,21 @@ def test_a_function_of_a_long_value(signature: str, pacer: Counting) -> None:
     with suppress(QueryError) if name == "to_date" else nullcontext():  # the text is no date of that form
         call.call(*([context(Settings())] if call.needs_context else []), *CALLS[signature])
     assert pacer.breaths >= EACH
+
+
+def test_the_likeness_of_long_texts(pacer: Counting) -> None:
+    assert trigrams.word_similarity("xyz", WORDS) == 0
+    assert pacer.breaths >= PARTS
+
+
+def test_a_path_pattern_with_many_stars_is_not_tried_in_every_way() -> None:
+    assert not ltree._matches("a" + ".a" * 40, "*.a." * 12 + "b")
+    assert ltree._matches("a" + ".a" * 40 + ".b", "*.a." * 12 + "b")
+
+
+def test_like_finds_a_piece_with_any_characters_at_every_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pattern, "COMPARED_AT_ONCE", 12)
+    matches = pattern.like_matcher.__wrapped__("%a_bc%")
+    for place in range(12):
+        assert matches("x" * place + "a-bc" + "x" * (11 - place))
+    assert not matches("xxa-bxxxxa-bxxxa-b")

@@ -19,7 +19,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
 from shardforge.sql.types.binary import decode_escaped, decode_hex
 from shardforge.sql.types.registry import send_function, supported
-from shardforge.turns import on_thread
+from shardforge.turns import breathe, on_thread
 
 DIGESTED_AT_ONCE = 1_000_000
 """Bytes: some two milliseconds. More are digested on a thread."""
@@ -80,11 +80,16 @@ def _decode_base64(text: str) -> bytes:
     return bytes(out)
 
 
+_ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (0, *range(128, 256))}
+
+
 def _encode_escape(data: bytes) -> str:
     r"""Zero bytes and those above 127 as \ooo, backslashes doubled."""
-    return "".join(
-        "\\\\" if byte == 0x5C else f"\\{byte:03o}" if byte == 0 or byte > 127 else chr(byte) for byte in data
-    )
+    pieces = []
+    for at in range(0, len(data), copies.SMALL):
+        pieces.append(data[at : at + copies.SMALL].decode("latin-1").translate(_ESCAPES))
+        breathe()
+    return copies.text_of(pieces)
 
 
 _ENCODERS: dict[str, tuple[Callable[[bytes], str], Callable[[str], bytes]]] = {

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions.matching import matcher
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.ltree import holds, parse_path, query_pattern, text_query
 from shardforge.sql.types.values import Array
@@ -103,7 +104,7 @@ implements("_lca")(lambda paths: lca(*filter(None, paths.elements)))
 
 
 def _matches(path: str, query: str) -> bool:
-    return query_pattern(query).fullmatch(_dotted(path)) is not None
+    return matcher(rf"\A{query_pattern(query).pattern}\Z", 0).holds(_dotted(path))
 
 
 def _matches_any(path: str, queries: Array) -> bool:

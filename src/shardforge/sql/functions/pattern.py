@@ -18,6 +18,8 @@ from shardforge.sql.functions.text import lower
 from shardforge.turns import breathe, each
 
 Matcher = Callable[[str], object]
+COMPARED_AT_ONCE = 500_000
+"""Characters of a pattern that are compared with a text in some two milliseconds."""
 _PARTS = re.compile(r"(%+)|(_)|\\(.)|([^%_\\]+)", re.DOTALL)
 
 
@@ -74,6 +76,21 @@ class _Piece:
         """It matches texts of one length only, so nothing in it is tried twice."""
         return compiled("".join([escaped(text) or "." for text in each(self._parts)]), re.DOTALL)
 
+    def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
+        """Finds its first place between two others. It may be compared at each, so a long text takes many turns."""
+        search, more, step = self.expression().search, self.length - 1, max(1, COMPARED_AT_ONCE // self.length)
+
+        def in_steps(text: str, start: int, end: int) -> re.Match[str] | None:
+            while end - start > step + more:
+                found = search(text, start, start + step + more)
+                if found is not None:
+                    return found
+                start += step
+                breathe()
+            return search(text, start, end)
+
+        return in_steps
+
 
 def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
     """The matcher of `head%inner%...%tail`."""
@@ -103,9 +120,10 @@ def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
 def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
     """The same where some piece has a _."""
     begins, ends = head.expression().match, tail.expression().match
-    searches = [piece.expression().search for piece in each(inner)]
+    searches = [piece.search() for piece in each(inner)]
     if len(searches) == 1 and not head.length and not tail.length:
-        return searches[0]
+        only = searches[0]
+        return lambda text: only(text, 0, len(text))
 
     def match(text: str) -> bool:
         at, end = head.length, len(text) - tail.length

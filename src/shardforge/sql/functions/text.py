@@ -203,7 +203,7 @@ implements("rpad(text,integer)")(lambda text, length: rpad(text, length, " "))
 @implements("replace_text")
 def replace(text: str, old: str, new: str) -> str:
     """Every occurrence; an empty pattern occurs nowhere."""
-    return text.replace(old, new) if old else text
+    return copies.replaced(text, old, new) if old else text
 
 
 @implements("translate")

@@ -8,14 +8,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.keys import folded
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
+from shardforge.turns import after_a_breath, each
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _LIMITS: Final = {
@@ -27,19 +30,21 @@ _LIMITS: Final = {
 
 def words_of(text: str) -> list[str]:
     """The words of a text, without regard to case."""
-    found: list[str] = _WORD.findall(folded(text))
-    return found
+    if len(text) <= copies.SMALL:
+        found: list[str] = _WORD.findall(folded(text))
+        return found
+    return list(map(after_a_breath(itemgetter(0)), _WORD.finditer(folded(text))))
 
 
 def pieces_of(word: str) -> list[str]:
     """The pieces of a word, in order."""
     padded = f"  {word} "
-    return [padded[at : at + 3] for at in range(len(padded) - 2)]
+    return [padded[at : at + 3] for at in each(range(len(padded) - 2))]
 
 
 def word_trigrams(text: str) -> Iterator[list[str]]:
     """The pieces of each word of a text."""
-    return map(pieces_of, words_of(text))
+    return map(pieces_of, each(words_of(text)))
 
 
 @lru_cache(maxsize=1024)
@@ -109,7 +114,7 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
     last: dict[str, int] = {}
     best = 0.0
     lower, different, shared = 0 if strict else -1, 0, 0
-    for upper, piece in enumerate(pieces):
+    for upper, piece in enumerate(each(pieces)):
         found = piece in wanted
         if lower >= 0 or found:
             if piece not in last:
@@ -122,7 +127,7 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
             lower, different = upper, 1
         now = _likeness(shared, count, different)
         before, left_different, left_shared = lower, different, shared
-        for start in range(lower, upper + 1):
+        for start in each(range(lower, upper + 1)):
             if not strict or start in begins:
                 other = _likeness(left_shared, count, left_different)
                 if other > now:
