@@ -101,3 +101,10 @@ def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
             if simulate(seed, minutes=0.25, workload=workload, faults=faults).violations:
                 return
     pytest.fail("60 seeds found nothing wrong")
+
+
+def test_a_replica_that_is_repaired_while_its_shard_grows_holds_what_the_others_do() -> None:
+    report = simulate(21, minutes=0.05, workload="counter", faults=("damage", "merge"))
+    assert report.merges
+    assert report.damages
+    assert not report.violations

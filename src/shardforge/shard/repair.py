@@ -259,6 +259,8 @@ class Repair:
         try:
             if replay.applied < self._log.base_index:
                 raise DamageError("the log does not go back to what another node has")
+            if replica.descriptor.absorbed and mvcc.description(engine) is None:
+                raise DamageError("the shard has grown since")  # the older state does not tell the span that it had
             while replay.applied < replica.applied:
                 entries = self._reader.entries(replay.applied + 1, replica.applied + 1, REPLAYED_BYTES)
                 if not entries or any(is_split(entry.data) for entry in entries):
