@@ -175,14 +175,18 @@ class _CatchingUp:
         self._waiters = waiters
         self._index = index
         self._behind = replicas
-        self._timer = asyncio.get_running_loop().call_later(LAG_SECONDS, _tell, waiters, NONE)
+        self._timer = asyncio.get_running_loop().call_later(LAG_SECONDS, self._end, NONE)
 
     def applied(self) -> None:
         """A replica has caught up."""
         self._behind -= 1
         if not self._behind:
             self._timer.cancel()
-            _tell(self._waiters, self._index)
+            self._end(self._index)
+
+    def _end(self, index: ReadIndex) -> None:
+        waiters, self._waiters = self._waiters, []  # told twice, a client would take an old index for its next query
+        _tell(waiters, index)
 
 
 def _tell(waiters: Waiters, index: ReadIndex) -> None:

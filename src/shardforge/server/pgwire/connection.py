@@ -72,8 +72,8 @@ class Connection(asyncio.Protocol):
         self.tls = tls or (origin is not None and origin.tls)
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
-        self._indexing = False
-        """Whether messages wait for a read index rather than for the flow."""
+        self._indexing = 0
+        """So many messages wait for a read index rather than for the flow."""
         self._joining = False
         """Whether a thread puts a large message together."""
         self._reading = True
@@ -163,21 +163,29 @@ class Connection(asyncio.Protocol):
             messages = messages[answered:]
             if conversation.wants_index:
                 self._queue(messages)
-                self._indexing = True
+                self._indexing = len(messages)
                 conversation.ask_index(self._indexed)
                 return
         self._queue(messages)
         self._flow.resume()
 
     def _indexed(self) -> None:
-        """Answer the messages that have waited."""
-        self._indexing = False
-        if self._flow.parked and not self.lost:
-            messages = list(self._messages)
-            self._messages.clear()
-            self._queued_bytes = 0
-            self._read_again()
-            self._answer(messages)
+        """Answer the messages that have waited. The index may lack commits that later ones have to see."""
+        waited, self._indexing = self._indexing, 0
+        if not self._flow.parked or self.lost:
+            return
+        messages = list(self._messages)
+        self._messages.clear()
+        self._queued_bytes = 0
+        self._read_again()
+        self._answer(messages[:waited])
+        self._answer_soon(messages[waited:])
+
+    def _answer_soon(self, messages: list[frontend.Message]) -> None:
+        self._queue(messages)
+        if self._messages and self._flow.parked and not self._indexing:
+            self._indexing = len(self._messages)
+            self.loop.call_soon(self._indexed)  # then without an index
 
     def _read_on(self) -> None:
         if self._reading and not self._joining and not self.lost and self.transport is not None:
