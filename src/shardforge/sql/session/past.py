@@ -105,6 +105,11 @@ class Past:
         if prepared.locks and self._follower is None:
             self._check_standby()
 
+    def check_names(self) -> None:
+        """A name was not found. Raises 57P03 where the session accepts no catalog as old as a standby's."""
+        if self._follower is None:
+            self._check_standby()
+
     def _check_standby(self) -> None:
         instance = self._session.instance
         level, age_us_max = self._session.settings.show(LEVEL), self._age_us_max()

@@ -9,6 +9,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.parse import parse
 from shardforge.sql.session import utility
 from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.shared_plans import prepare_shared
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -27,7 +28,7 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
         try:
             known = session.cached(statement.text) if len(parsed) > 1 else None
             own = text if len(parsed) == 1 else statement.text
-            prepared = known or session.prepare_shared(own, statement)
+            prepared = known or prepare_shared(session, own, statement)
         except QueryError as error:
             if error.position:
                 error.position += statement.offset  # the client knows the script as a whole

@@ -54,6 +54,7 @@ from shardforge.sql.session.savepoint import Savepoints
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.statements import prepare_statement
 from shardforge.sql.session.table_use import locked
+from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.turns import paced
 from shardforge.txn.coordinator import Coordinator, Transaction
 
@@ -219,7 +220,7 @@ class Session:
             return None
         if len(statements) > 1:
             raise QueryError("cannot insert multiple commands into a prepared statement", "42601")
-        return self.prepare_shared(text, statements[0], declared_types)
+        return prepare_shared(self, text, statements[0], declared_types)
 
     def where(self) -> tuple[object, ...]:
         """What the meaning of a text depends on, for the keys of cached plans."""
@@ -236,21 +237,6 @@ class Session:
         if found is not None:
             self.instance.telemetry.plan_cache_hits_total += 1
         return found
-
-    def prepare_shared(self, text: str, statement: Statement, declared_types: Sequence[int] = ()) -> Prepared:
-        """The parsed statement of `text`, ready to run, and in the plan cache where it can be shared."""
-        if self.overlay is not None or len(text) > SHARED_TEXT_MAX:
-            return self.prepare_parsed(statement, declared_types)
-        plans, where, settings = self.instance.plans, self.where(), self.settings
-        if not declared_types:
-            prepared = lifting.prepare(plans, statement, where, self.catalog, settings, self.search_path)
-            if prepared is not None:
-                self.instance.telemetry.plan_cache_misses_total += 1
-                return prepared
-        prepared = self.prepare_parsed(statement, declared_types)
-        if prepared.executable is not None or prepared.steps is not None or utility.is_plain(prepared):
-            plans.put((text, tuple(declared_types), where), prepared)
-        return prepared
 
     def prepare_parsed(
         self,
