@@ -35,13 +35,16 @@ COMPILED: Final = {
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "server": "begun formats server sessions statement_log steps",
     "server.peer": "frames incoming outgoing unanswered",
-    "server.pgwire": "backend connection conversation copying extended flow frontend output remote rows upstream",
+    "server.pgwire": (
+        "asides backend connection conversation copying extended flow frontend journal output remote "
+        "remote_statements rows upstream"
+    ),
     "shard": "application consensus flushing log machine member peers pending proposals replica router weights",
     "sql.catalog": "following sequences store tablelocks",
     "sql.execute": (
         "access constraints context deferral encoded fewrows onerow partitions point rows rowwriter target update usage"
     ),
-    "sql.functions": "context",
+    "sql.functions": "context draws",
     "sql.remote": "catalog numbers service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",

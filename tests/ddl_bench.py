@@ -13,6 +13,7 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import parse
 from shardforge.sql.session.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings import Settings
@@ -51,7 +52,7 @@ class Bench:
         self.access = None
         self.password_encryption = "scram-sha-256"
         self.settings = Settings()
-        self.sequences = SequenceState(self.settings)
+        self.sequences = SequenceState(self.settings, Draws())
         self.lock_owner = LockOwner(session_id)
         self.workers = None
         self.catalog = store.current(database)

@@ -17,7 +17,7 @@ from shardforge.node import Node
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
-from shardforge.server.steps import CANCEL, GIVE_UP, ID_BYTES, STEP
+from shardforge.server.steps import CANCEL, ID_BYTES
 from shardforge.sql.remote.catalog import RemoteCatalog
 from shardforge.telemetry import Telemetry
 from shardforge.txn.read_index import NONE, ReadIndex, read_index
@@ -40,6 +40,7 @@ class Pair:
         self.server = server
         self.peers = peers
         self.port = 0
+        self.clients: list[Any] = []
 
     @property
     def serving(self) -> Server:
@@ -59,11 +60,22 @@ class Pair:
             assert isinstance(catalog, RemoteCatalog)
             catalog.hear(term, position)
 
+    async def lose_leader(self) -> None:
+        """Break the connections of all sessions to the leader, and return when these have ended there."""
+        lost = [connection for connection in self.serving.connections if connection.origin is not None]
+        for connection in lost:
+            connection.abort()
+        await asyncio.gather(*[connection.wait_closed() for connection in lost])
+
+    async def connect_to_leader(self, database: str = "shardforge") -> Any:
+        """A client of the node that serves."""
+        return await self.connect(port=self.node.address[1], database=database)
+
     async def connect(self, **options: Any) -> Any:
         """A client of the node that forwards."""
-        return await asyncpg.connect(
-            host="127.0.0.1", port=self.port, user="shardforge", database="shardforge", **options
-        )
+        given = {"host": "127.0.0.1", "port": self.port, "user": "shardforge", "database": "shardforge", **options}
+        self.clients.append(client := await asyncpg.connect(**given))
+        return client
 
 
 class SameReplicas:
@@ -91,6 +103,19 @@ class SameReplicas:
         return self._store.begin(index.timestamp, own)
 
 
+class SameOutcomes:
+    """What the node that serves has committed, as if it were the next leader."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    async def outcome(self, number: int, term: int, begun_ns: int) -> bool | None:
+        """See `Outcomes`."""
+        for replica in self._node.host.replicas:
+            await replica.drain()
+        return self._node.host.decisions.known(number)
+
+
 @asynccontextmanager
 async def pair(config: Config = MEMORY, *, replicas: bool = False) -> AsyncIterator[Pair]:
     """Two nodes over loopback. `replicas`: the one that forwards has its own, and reads them."""
@@ -99,13 +124,14 @@ async def pair(config: Config = MEMORY, *, replicas: bool = False) -> AsyncItera
         await far.listen()
         assert node.server is not None
         far.network.on_splice(node.server._take_forwarded)
-        far.network.serve(STEP, node.sessions.steps.take)
-        far.network.serve(GIVE_UP, node.sessions.steps.give_up)
+        for method, handler in node.sessions.steps.handlers.items():
+            far.network.serve(method, handler)
         far.network.serve(CANCEL, node.server._on_cancel)
         peers = PeerNetwork(SECOND, "c", random.Random(2))
         peers.set_address(FIRST, far.address)
         server = Server(config, Sessions(config, Telemetry(), SystemClock()), peers)
         server.sessions.other_leading_node = lambda: FIRST
+        server.sessions.outcomes = SameOutcomes(node)
         if replicas:
             server.sessions.replicas = SameReplicas(node)
         both = Pair(node, far, server, peers)
@@ -119,6 +145,8 @@ async def pair(config: Config = MEMORY, *, replicas: bool = False) -> AsyncItera
         try:
             yield both
         finally:
+            for client in both.clients:
+                client.terminate()
             await server.drain(1)
             await peers.close()
             await far.stop()

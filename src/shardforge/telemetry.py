@@ -84,6 +84,10 @@ class Telemetry:
     """Large queries that rows answered, by the reason."""
     transactions_committed_total: int = 0
     transactions_rolled_back_total: int = 0
+    transactions_replayed_total: int = 0
+    """Replays that were begun after the loss of a leader."""
+    transactions_lost_total: int = 0
+    """Transactions that could not be replayed, or whose replay gave other answers."""
     committed_in: dict[str, int] = field(default_factory=dict)
     """By database."""
     rolled_back_in: dict[str, int] = field(default_factory=dict)

@@ -216,10 +216,14 @@ async def test_a_block_that_has_only_begun_goes_on() -> None:
         await client.execute("UPDATE t SET v = v + 1 WHERE id = 1")
         await client.execute("COMMIT")
         assert await client.fetchval("SELECT sum(v) FROM t") == 31
+
+
+async def test_after_a_first_change_of_the_leader_transactions_are_replayed() -> None:
+    async with with_client() as (node, client):
+        await lead_anew(node)
         await client.execute("BEGIN")
         await client.execute("INSERT INTO t VALUES (9, 9)")
         await lead_anew(node)
-        with pytest.raises(asyncpg.SerializationError):
-            await client.execute("INSERT INTO t VALUES (10, 9)")
-        await client.execute("ROLLBACK")
-        assert await client.fetchval("SELECT sum(v) FROM t") == 31
+        await client.execute("INSERT INTO t VALUES (10, 9)")
+        await client.execute("COMMIT")
+        assert await client.fetchval("SELECT sum(v) FROM t") == 48

@@ -100,6 +100,7 @@ PURE = (
     "storage/mvcc.py",
     "server/pgwire/frontend.py",
     "server/pgwire/backend.py",
+    "server/pgwire/journal.py",
     "server/pgwire/routines.py",
     "server/peer/codec.py",
     "server/peer/frames.py",

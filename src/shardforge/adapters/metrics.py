@@ -82,6 +82,8 @@ class NodeCollector(Collector):
             "columnar_queries_total",
             "transactions_committed_total",
             "transactions_rolled_back_total",
+            "transactions_replayed_total",
+            "transactions_lost_total",
         ):
             yield CounterMetricFamily(f"shardforge_{name}", name.replace("_", " "), value=getattr(telemetry, name))
         refused = CounterMetricFamily("shardforge_columnar_refused_total", "large queries of rows", labels=["reason"])

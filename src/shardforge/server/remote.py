@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from shardforge.sql.remote.catalog import RemoteCatalog
 from shardforge.sql.remote.instance import remote_instance
 from shardforge.sql.remote.session import RemoteSession
-from shardforge.sql.session.instance import Instance
 
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions
@@ -23,20 +22,10 @@ async def begin(sessions: Sessions, leader: Leader, news: News, host: str) -> Re
         instance = remote_instance(sessions.config, sessions.clock, sessions.telemetry, random.Random())
         instance.interrupt_session = sessions.interrupt_session
         sessions.remote = instance
-    await _follow(instance, leader, news)
-    return RemoteSession(instance, leader, news, host, sessions.remote_memory, sessions.replicas, sessions.outcomes)
-
-
-async def resume(session: RemoteSession, leader: Leader, news: News) -> None:
-    """Let a session go on at another leader. Raises DatabaseError."""
-    await _follow(session.instance, leader, news)
-    await session.resume(leader, news)
-
-
-async def _follow(instance: Instance, leader: Leader, news: News) -> None:
     catalog = instance.catalog
     assert isinstance(catalog, RemoteCatalog), "a copy"
     catalog.belong_to(news.term)
     catalog.hear(news.term, news.position)  # a node without sessions is told nothing
     if catalog.position < 0 or catalog.is_old or catalog.database_named(news.database) is None:
         await catalog.catch_up(leader)
+    return RemoteSession(instance, leader, news, host, sessions.remote_memory, sessions.replicas, sessions.outcomes)

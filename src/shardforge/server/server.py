@@ -16,7 +16,7 @@ from shardforge.server.peer.origin import GRPC, Origin, read_origin, unpack_orig
 from shardforge.server.pgwire.connection import STARTUP_SECONDS_MAX, Connection
 from shardforge.server.pgwire.forwarding import Forwarded, Forwarding
 from shardforge.server.sessions import Sessions
-from shardforge.server.steps import CANCEL, GIVE_UP, ID_BYTES, STEP
+from shardforge.server.steps import CANCEL, ID_BYTES
 from shardforge.server.tls import server_tls
 
 LAST_WORD_SECONDS = 1.0
@@ -38,8 +38,8 @@ class Server:
         self._tls = server_tls(config)
         self.listener: Listener | None = None
         peers.on_splice(self._take_forwarded)
-        peers.serve(STEP, sessions.steps.take)
-        peers.serve(GIVE_UP, sessions.steps.give_up)
+        for method, handler in sessions.steps.handlers.items():
+            peers.serve(method, handler)
         peers.serve(CANCEL, self._on_cancel)
         sessions.cancel_at = self._cancel_at
 

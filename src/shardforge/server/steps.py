@@ -11,6 +11,7 @@ from collections.abc import Awaitable
 from typing import Final
 
 from shardforge.ids import NodeId
+from shardforge.ports import CallHandler
 from shardforge.server.begun import Begun
 from shardforge.sql.remote.messages import Step, decode_step, pack_answer
 from shardforge.sql.remote.service import TransactionService, cancelled_step, ended_session
@@ -19,6 +20,8 @@ STEP: Final = "session.step"
 """Takes a step of the session whose process id comes first."""
 GIVE_UP: Final = "session.give_up"
 """Cancels the step that a session takes now; answered with what became of it."""
+GRANT: Final = "session.grant"
+"""Lets a session commit: its process id, and the number of the commit."""
 CANCEL: Final = "session.cancel"
 """Cancels the statement that a node runs for a session, whose process id and secret it gives."""
 ID_BYTES: Final = 4
@@ -59,6 +62,16 @@ class Steps:
         self._answers.pop(service, None)
         answer = self._answers[service] = _answer(service, decode_step(body[ID_BYTES:]))
         return answer
+
+    def grant(self, node: NodeId, body: bytes) -> bytes:
+        """Give a session the permit that it has asked for."""
+        self._service(node, body[:ID_BYTES]).on_permit(int.from_bytes(body[ID_BYTES:], "big"))
+        return b""
+
+    @property
+    def handlers(self) -> dict[str, CallHandler]:
+        """Who answers which call."""
+        return {STEP: self.take, GIVE_UP: self.give_up, GRANT: self.grant}
 
     async def give_up(self, node: NodeId, body: bytes) -> bytes:
         """Cancel a step. Raises what it raises, and QueryError 57014 when that had an effect."""

@@ -220,7 +220,7 @@ class PeerNetwork:
 
     def accept(self) -> asyncio.Protocol:
         """The protocol for a connection that another node opens; its first byte is the magic's."""
-        return Doorstep(lambda doorstep: self._spawn(self._greet(doorstep)))
+        return Doorstep(lambda doorstep: self.spawn(self._greet(doorstep)))
 
     async def _greet(self, doorstep: Doorstep) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
@@ -287,7 +287,7 @@ class PeerNetwork:
         if self._take is not None:
             self._take(node, frame)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run in the background, until it ends or the network is closed."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)

@@ -28,6 +28,8 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     """Whether that node runs the session's statements, and asks for what they need (`sql.remote`)."""
     proven: bool = False
     """Whether the client has proved who it is, to an earlier leader."""
+    replays: bool = False
+    """Whether that node replays the session's transaction when the leader is lost, and gives permits for commits."""
 
 
 GRPC = b"PRI"

@@ -1,9 +1,8 @@
-"""A client's way to whoever leads, which may be another node after a while, and this one too."""
+"""A client's way to the node that holds its session. After a change of the leader that may be this one."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -12,7 +11,7 @@ from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.server.sessions import SERVING_SECONDS
 from shardforge.sql.remote.messages import News
-from shardforge.sql.remote.transaction import LeaderLostError
+from shardforge.sql.remote.transaction import ended
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.forwarding import Forwarding
@@ -27,11 +26,6 @@ class Attachment:
         self._forwarding = forwarding
         self._origin = origin
 
-    async def renew(self, to_client: Callable[[bytes], None]) -> News:
-        """Log in at the present leader. Raises what `log_in` raises."""
-        self.upstream, news = await log_in(self._forwarding, self._origin, to_client)
-        return news
-
     def cancel(self) -> None:
         """Have the leader cancel what it does for the session."""
         news = self.upstream.news
@@ -39,7 +33,7 @@ class Attachment:
         self._forwarding.cancel_there(self._origin, news.process_id, news.secret)
 
 
-async def log_in(forwarding: Forwarding, origin: Origin, to_client: Callable[[bytes], None]) -> tuple[Upstream, News]:
+async def log_in(forwarding: Forwarding, origin: Origin) -> tuple[Upstream, News]:
     """Log a client that has proved who it is in at the present leader.
 
     Raises DatabaseError when nobody leads for a while, or asks for a password.
@@ -55,7 +49,6 @@ async def log_in(forwarding: Forwarding, origin: Origin, to_client: Callable[[by
         with upstream.closed_on_error():
             turn = await upstream.turn()
         if turn == "ready" and upstream.news is not None:
-            upstream.to_client = to_client
             return upstream, upstream.news
         upstream.close()
-    raise LeaderLostError(asked=False)
+    raise ended()

@@ -27,7 +27,7 @@ from shardforge.server.pgwire.startup import Closed, Greeting, greet
 from shardforge.server.pgwire.succession import may_go_on, successor
 from shardforge.server.sessions import Sessions, TermEndedError
 from shardforge.server.tls import ServerTls
-from shardforge.sql.remote.transaction import lost_transaction
+from shardforge.sql.remote.transaction import LeaderLostError, lost_transaction
 
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
 STARTUP_SECONDS_MAX = 60
@@ -79,6 +79,8 @@ class Connection(asyncio.Protocol):
         self._reading = True
         self.lost = False
         """Whether the client has gone."""
+        self.leader_lost = False
+        """Whether the other node is gone that held the client's session."""
         self._malformed: NetworkError | None = None
         self._flow = Flow(self._serve(), self.loop, self._flow_ended, self._flow_waits)
         self._deadline: asyncio.TimerHandle | None = None
@@ -226,8 +228,10 @@ class Connection(asyncio.Protocol):
     # ------------------------------------------------------------ flow's side
 
     async def next_message(self) -> frontend.Message:
-        """The next message; writes what is queued before it waits. Raises Closed when there will be none."""
-        while not self._messages:
+        """The next message; writes what is queued before it waits. Raises Closed, or LeaderLostError."""
+        while not self._messages or self.leader_lost:
+            if self.leader_lost:
+                raise LeaderLostError
             if self.reader.starting and self.reader.pending_bytes:
                 self._queue(self.reader.feed(b""))
                 if self._messages:
@@ -243,6 +247,11 @@ class Connection(asyncio.Protocol):
         self._queued_bytes -= len(message[1])
         self._read_again()
         return message
+
+    def lose_leader(self) -> None:
+        """Let the session go on at the next leader, once the message that is being answered is done."""
+        self.leader_lost = True
+        self._flow.resume()
 
     def put_back(self, kind: int, body: bytes) -> None:
         """Have a message be the next one again."""
@@ -343,7 +352,7 @@ class Connection(asyncio.Protocol):
             self._write_last(error)
 
     async def _talk(self, greeting: Greeting) -> Greeting | None:
-        """Serve the client until it leaves, or until this node leads no more: then its session at the next leader."""
+        """Serve the client until it leaves, or until its leader leads no more: then its session at the next one."""
         way = greeting.attachment
         if way is None:
             conversation = Conversation(self, greeting)
@@ -353,6 +362,9 @@ class Connection(asyncio.Protocol):
         self.sessions.clients[greeting.session] = self
         try:
             await conversation.run()
+        except LeaderLostError:
+            if self.lost or self.terminated is not None:
+                raise
         except (TermEndedError, asyncio.CancelledError):
             if self.lost or not self.goes_on:
                 raise
@@ -360,10 +372,11 @@ class Connection(asyncio.Protocol):
             return None
         estate = await conversation.leave()
         self._forget_session()
-        kind, body = await self.next_message()  # while the client wants nothing, nobody has to lead
-        if kind == TERMINATE:
-            return None
-        self.put_back(kind, body)
+        if estate.journal.empty:  # while the client wants nothing, nobody has to lead
+            kind, body = await self.next_message()
+            if kind == TERMINATE:
+                return None
+            self.put_back(kind, body)
         return await successor(self, greeting, estate)
 
     @property
@@ -384,6 +397,7 @@ class Connection(asyncio.Protocol):
         assert self.conversation is not None, "it has had one"
         self.sessions.clients.pop(self.conversation.session, None)
         self.conversation = self.cancel_reason = self.terminated = None
+        self.leader_lost = False
         self.parting = _by_command()
         self._flow.forget_cancel()
         closed, self.closed = self.closed, self.loop.create_future()

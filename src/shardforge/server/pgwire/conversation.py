@@ -17,15 +17,18 @@ from shardforge.server import keepalive
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
+from shardforge.server.pgwire.asides import NAMES, Asides
 from shardforge.server.pgwire.charsets import from_client
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
+from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.startup import Closed
 from shardforge.server.pgwire.succession import Estate, has_begun
+from shardforge.server.sessions import TermEndedError
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.transaction import LeaderNeededError
@@ -49,7 +52,7 @@ UNNAMED_PORTAL: Final = b"P\0"
 WHOLE_PORTAL: Final = b"\0\0\0\0\0"
 """What Execute mostly asks for: all rows of the unnamed portal."""
 
-TURN_SECONDS: Final = 0.005
+TURN_NS: Final = 5_000_000
 """So long one client's messages are answered before others have their turn."""
 TURN_MESSAGES: Final = 8
 """How often it is looked at the clock."""
@@ -65,10 +68,12 @@ class Conversation:
         self.output = Output(Shapes(self.session.settings), connection.sessions.telemetry, self.session.notices)
         assert connection.transport is not None, "connected"
         self.output.attach(connection.transport)
-        origin, self._service = connection.origin, None
-        node = connection.origin_node
+        origin, node = connection.origin, connection.origin_node
+        self._service: TransactionService | None = None
+        self._asides: Asides | None = None
         if origin is not None and origin.runs_statements and node is not None:
             self._service = TransactionService(self.session, node, connection.abort, self._step_ended)
+            self._asides = Asides(self.session, self._service, self.output, replays=origin.replays)
             connection.sessions.steps.add(node, self.session.process_id, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
@@ -79,7 +84,8 @@ class Conversation:
         self._timeout: asyncio.TimerHandle | None = None
         self._kind = "other"
         self._listening = False
-        self._turn_ends = 0.0
+        self._now_ns = connection.sessions.clock.monotonic_ns
+        self._turn_ends = 0
         """When the flow gives others a turn; 0: it has just waited."""
         self.wants_index = False
         """Whether the next message is answered at once when there is a read index (`txn.read_index`)."""
@@ -109,18 +115,21 @@ class Conversation:
             try:
                 if not output.writable:
                     await output.drained()
-                elif perf_counter() > self._turn_ends:
+                elif self._now_ns() > self._turn_ends:
                     if self._turn_ends:
                         await asyncio.sleep(0)
-                    self._turn_ends = perf_counter() + TURN_SECONDS
+                    self._turn_ends = self._now_ns() + TURN_NS
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it
                 raise
             if self._skipping and kind not in (SYNC, TERMINATE):
+                if kind in (QUERY, FUNCTION_CALL):
+                    self._ignored()
                 continue
             if kind == TERMINATE:
                 output.send_due()
                 return
+            self._taken(kind, body)
             # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
             begun = self._begun is not None
             if begun or kind != SYNC or self._skipping or not self._sync_now(body):
@@ -131,6 +140,14 @@ class Conversation:
                 return
             if self.ending and self.at_rest:
                 raise self._connection.parting
+
+    def _taken(self, kind: int, body: bytes) -> None:
+        """The flow is about to answer a message."""
+
+    def _ignored(self) -> None:
+        """A message that asks for ReadyForQuery gets none."""
+        if self._asides is not None:
+            self._asides.ignored()
 
     def greet(self) -> None:
         """Tell the client that it is in, and what it has to know."""
@@ -157,7 +174,7 @@ class Conversation:
         immediate, settings = self._immediate, self.session.settings
         count = 0
         many = len(messages) > TURN_MESSAGES
-        self._turn_ends = perf_counter() + TURN_SECONDS if many else 0.0
+        self._turn_ends = self._now_ns() + TURN_NS if many else 0
         try:
             for count, (kind, sent) in enumerate(messages):
                 body = sent if settings.client_encoding == UTF8 else from_client(kind, sent, settings.client_encoding)
@@ -183,7 +200,7 @@ class Conversation:
         raise AssertionError("sessions that another node holds want one")
 
     def _may_go_on(self) -> bool:
-        return self.output.writable and perf_counter() <= self._turn_ends
+        return self.output.writable and self._now_ns() <= self._turn_ends
 
     def idle(self) -> None:
         """Nothing more to read now: write, and start the idle clocks; a COPY that waits for rows is not idle."""
@@ -201,7 +218,7 @@ class Conversation:
     def waits(self) -> None:
         """What is under way waits for something: the client need not, for what has been answered."""
         self.output.send_due()
-        self._turn_ends = 0.0
+        self._turn_ends = 0
 
     def _idle_too_long(self) -> None:
         if self.session.in_block:
@@ -247,7 +264,9 @@ class Conversation:
             statements[name.encode()] = frontend.parse_body(name, prepared.text, prepared.declared_types)
         await self.close()
         session.settings.end_transaction(committed=False)
-        return Estate(session.settings.values(), statements, status, skipping, lost)
+        return Estate(
+            session.settings.values(), Journal(statements, status, skipping=skipping), status, skipping, lost=lost
+        )
 
     def cancel_at_other_node(self) -> None:
         """Cancel what another node does for the client: here, the one that it is connected to."""
@@ -313,7 +332,7 @@ class Conversation:
             await self._simple_query(text)
             self._ready()
         elif kind == SYNC:
-            await self.session.finish_implicit()
+            await self._finish_batch()
             await self._extended.end_transaction()
             self._ready()
         elif kind == CLOSE:
@@ -324,8 +343,16 @@ class Conversation:
             for piece in await turns.paced(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self._ready()
+        elif kind == NAMES and self._asides is not None:
+            self._asides.take_names(body)
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
+
+    async def _finish_batch(self) -> None:
+        """Commit the implicit transaction, if there is one."""
+        if self._asides is not None:
+            self._asides.ends_batch = True
+        await self.session.finish_implicit()
 
     async def _guarded(self, statement: Awaitable[None]) -> None:
         """Run with the statement timeout; a cancellation becomes the error that explains it."""
@@ -364,13 +391,15 @@ class Conversation:
 
     def _tell_news(self, *, ran: bool = False) -> None:
         """Tell the node that runs the session's statements, if one does, what has changed; `ran`: by one run here."""
-        if self._service is not None:
-            news = self._service.news(ran=ran)
-            if news:
-                self.output.add(backend.message(b"h", news))
+        if self._asides is not None:
+            self._asides.ends_batch = False
+            self._asides.news(ran=ran)
 
     async def _failed(self, error: DatabaseError) -> None:
-        session = self.session
+        session, connection = self.session, self._connection
+        ending = self.ending or connection.terminated is not None
+        if self._service is not None and self._service.is_for_next_leader(error, ending=ending):
+            raise TermEndedError(error.message, "57P01")
         if isinstance(error, LeaseLostError):  # the next statement waits for the next leader
             error = TransactionError(error.message, "40001", hint="The transaction might succeed if retried.")
         await session.fail()
@@ -431,7 +460,7 @@ class Conversation:
         known = self._known(text)
         if known is None or not self._run_now(known):
             await turns.paced(self._script(text))
-        await session.finish_implicit()
+        await self._finish_batch()
 
     def _known(self, text: str) -> Prepared | None:
         """The statement from the plan cache; None also when its literals take long to read."""
@@ -546,7 +575,7 @@ class Conversation:
 
     async def _copy(self, outcome: Outcome) -> None:
         if outcome.copy_in is not None:
-            await take_copy(self._connection, self.output, outcome.copy_in)
+            await take_copy(self._connection, self.output, outcome.copy_in, self._ignored)
         elif outcome.copy_out is not None:
             await send_copy(self.output, outcome.copy_out)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from shardforge.endings import followed_by
 from shardforge.errors import NetworkError, QueryError
@@ -16,20 +17,20 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
-_BETWEEN: Final = b"HS"
-"""Flush and Sync, which mean nothing amid a COPY."""
+_FLUSH, _SYNC = b"HS"
+"""They mean nothing amid a COPY."""
 
 
 class OutOfStepError(NetworkError):
     """A message, be it a Terminate, in the midst of a COPY: what comes next cannot be told from what belongs to it."""
 
 
-async def take_copy(connection: Connection, output: Output, copy: CopyIn) -> None:
-    """COPY FROM STDIN. Raises OutOfStepError, and what the COPY raises."""
-    await followed_by(_take_rows(connection, output, copy), copy.close)
+async def take_copy(connection: Connection, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
+    """COPY FROM STDIN; `ignored` hears of each Sync meanwhile. Raises OutOfStepError, and what the COPY raises."""
+    await followed_by(_take_rows(connection, output, copy, ignored), copy.close)
 
 
-async def _take_rows(connection: Connection, output: Output, copy: CopyIn) -> None:
+async def _take_rows(connection: Connection, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
     output.add(backend.copy_response(b"G", copy.columns, binary=copy.binary))
     output.flush()
     while True:
@@ -43,7 +44,9 @@ async def _take_rows(connection: Connection, output: Output, copy: CopyIn) -> No
         elif kind == COPY_FAIL:
             reason = frontend.read_copy_fail(body)
             raise QueryError(f"COPY from stdin failed: {reason}", "57014")
-        elif kind not in _BETWEEN:
+        elif kind == _SYNC:
+            ignored()
+        elif kind != _FLUSH:
             raise OutOfStepError(f"unexpected message type 0x{kind:02X} during COPY from stdin", "08P01")
 
 

@@ -7,23 +7,42 @@ again who serves, for a while.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
+from typing import Any, Protocol
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.server.peer.loopback import connect
-from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.origin import Origin, pack_origin
 from shardforge.server.peer.pipe import End, Pipe
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.frontend import CANCEL_REQUEST
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.server.sessions import NotTaken, Sessions
-from shardforge.server.steps import STEP
-from shardforge.sql.remote.transaction import LeaderLostError
+from shardforge.sql.remote.transaction import ended
 
 _IDLE = backend.READY["I"]
+
+
+class Peers(Protocol):
+    """The other nodes; see `PeerNetwork`."""
+
+    node: NodeId
+
+    def call(self, node: NodeId, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
+        """What another node answers, or a DatabaseError."""
+        ...
+
+    async def open_splice(
+        self, node: NodeId, preamble: bytes, make: Callable[[], asyncio.Protocol]
+    ) -> asyncio.Transport:
+        """A new connection to another node, with the protocol of `make` on it. Raises DatabaseError."""
+        ...
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run in the background."""
+        ...
 
 
 class Forwarded(Pipe):
@@ -65,7 +84,7 @@ class Forwarded(Pipe):
 class Forwarding:
     """One node's way to the leading node."""
 
-    def __init__(self, sessions: Sessions, peers: PeerNetwork, accept: Callable[[Origin], asyncio.Protocol]) -> None:
+    def __init__(self, sessions: Sessions, peers: Peers, accept: Callable[[Origin], asyncio.Protocol]) -> None:
         """`accept`: makes the protocol that serves a client whom another node has sent."""
         self.accept = accept
         self._sessions = sessions
@@ -98,18 +117,17 @@ class Forwarding:
         return pipe
 
     def session_here(self, origin: Origin) -> Upstream:
-        """The same where this node leads by now. Raises LeaderLostError where it only reads the past."""
+        """The same where this node leads by now. Raises DatabaseError where it only reads the past."""
         if not self._sessions.serves:
-            raise LeaderLostError(asked=False)
+            raise ended()
         upstream = Upstream(lambda greeting: None, self._call_here)
         connect(upstream, self.accept(origin))
         return upstream
 
     def _call_here(self, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
-        steps, node = self._sessions.steps, self._peers.node
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         try:
-            found = steps.take(node, body) if method == STEP else steps.give_up(node, body)
+            found = self._sessions.steps.handlers[method](self._peers.node, body)
         except DatabaseError as error:
             answer.set_exception(error)
             return answer
@@ -124,7 +142,7 @@ class Forwarding:
             return
         body = CANCEL_REQUEST.to_bytes(4, "big") + process_id.to_bytes(4, "big") + secret
         packet = (len(body) + 4).to_bytes(4, "big") + body
-        self._peers._spawn(self._cancel(Origin(origin.host, origin.port, origin.tls, packet)))
+        self._peers.spawn(self._cancel(Origin(origin.host, origin.port, origin.tls, packet)))
 
     async def _cancel(self, origin: Origin) -> None:
         pipe = await self.cancel(origin)

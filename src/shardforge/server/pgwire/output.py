@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from shardforge import copies
 from shardforge.errors import DatabaseError
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
+from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.outcome import Outcome, Row
@@ -32,6 +33,7 @@ _SEVERITIES["DEBUG"] = _SEVERITIES["DEBUG1"]
 
 WRITE_BYTES = 64 * 1024
 """More than this is written out while a result is still being made."""
+READY_BYTES: Final = 6
 
 
 class Output:
@@ -49,6 +51,8 @@ class Output:
         self._ended = False
         self._amid = False
         """Whether a part of a message has been written."""
+        self.journal: Journal | None = None
+        """Hears what is written, and leaves out what the client has already."""
         self._transport: asyncio.WriteTransport | None = None
         self._writable: asyncio.Future[None] | None = None
 
@@ -74,7 +78,17 @@ class Output:
         """ReadyForQuery, which makes all before it due."""
         pieces = self._pieces
         pieces.append(backend.READY[status])
+        self._size += READY_BYTES
         self._due = len(pieces)
+
+    @property
+    def queued(self) -> int:
+        """How many bytes have yet to be written."""
+        return self._size
+
+    def discard(self) -> None:
+        """What is queued is never written."""
+        self._pieces, self._size, self._due = [], 0, 0
 
     def send_due(self) -> None:
         """Write what is due, or everything where much is queued."""
@@ -94,8 +108,10 @@ class Output:
 
     def _write(self, data: bytes | memoryview) -> None:
         transport = self._transport
+        if self.journal is not None:
+            data = self.journal.tell(data)
         self._telemetry.bytes_sent_total += len(data)
-        if transport is not None and not self._ended and not transport.is_closing():
+        if data and transport is not None and not self._ended and not transport.is_closing():
             transport.write(data)
 
     def flush(self) -> None:
@@ -105,6 +121,8 @@ class Output:
 
     def end(self, error: DatabaseError) -> None:
         """Write what is queued, and `error` as the last message of the connection."""
+        self.flush()
+        self.journal = None  # also amid a replay
         self.add_text(backend.error_response(error, severity="FATAL"))
         self.flush()
         self._ended = True
@@ -190,7 +208,7 @@ class Output:
     def add_rows(self, rows: Sequence[Row], shape: Shape, *, described: bool = False) -> None:
         """Queue DataRow messages; `described`: behind a RowDescription."""
         pieces = [shape.description] if described else []
-        self._size += backend.data_rows(rows, shape.encoders, pieces)
+        self._size += (len(shape.description) if described else 0) + backend.data_rows(rows, shape.encoders, pieces)
         self._pieces += pieces  # all or none: a large row may be declined (`turns.tried`)
 
     async def rows(self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int]) -> None:

@@ -3,6 +3,8 @@
 What a client sends is answered here until something has to run at the leader. From there on all messages are passed on,
 and the leader's answers come back as they are, until it has said that it is ready for the next query. A statement or a
 portal that only this node knows is made known to the leader before it is used there.
+
+A conversation has one leader. When that is lost, the next conversation begins with a replay (`journal`).
 """
 
 from __future__ import annotations
@@ -13,10 +15,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import turns
-from shardforge.errors import DatabaseError, QueryError, TransactionError
-from shardforge.server import remote
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.server.formats import decoded
-from shardforge.server.pgwire import backend, frontend
+from shardforge.server.pgwire import frontend, replay
 from shardforge.server.pgwire.conversation import (
     BIND,
     CLOSE,
@@ -30,9 +31,14 @@ from shardforge.server.pgwire.conversation import (
     TERMINATE,
     Conversation,
 )
-from shardforge.sql.remote.messages import News
+from shardforge.server.pgwire.journal import Journal
+from shardforge.server.pgwire.remote_statements import RemoteStatements
+from shardforge.server.pgwire.replay import Granted
+from shardforge.server.pgwire.startup import Closed
+from shardforge.server.pgwire.succession import Estate
+from shardforge.sql.remote.messages import News, Permit
 from shardforge.sql.remote.session import RemoteSession
-from shardforge.sql.remote.transaction import LeaderLostError, LeaderNeededError, lost_transaction
+from shardforge.sql.remote.transaction import LeaderLostError, LeaderNeededError, ended, lost_transaction
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.read_index import ReadIndex
@@ -42,18 +48,10 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
     from shardforge.server.pgwire.startup import Greeting
 
-UNLED_SECONDS: Final = 2.0
-"""How long a leader that says it is none any more may take to end its sessions."""
 AHEAD_BYTES_MAX: Final = 1 << 16
 """A message that is larger is not looked into before its turn."""
-_BATCHED: Final = (PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, FLUSH)
-"""What a Sync is to follow."""
-_FORGETS: Final = re.compile(r"\b(deallocate|discard)\b", re.IGNORECASE)
-"""Statements after which the leader may not know prepared statements any more."""
-
+_ENDING: Final = (SYNC, QUERY, FUNCTION_CALL)
 _ROLLS_BACK: Final = re.compile(rb"\s*(rollback|abort)\s*;?\s*\0", re.IGNORECASE)
-_ENDS: Final = re.compile(rb"\b(commit|end|rollback|abort)\b", re.IGNORECASE)
-"""What a text holds that may end a transaction block."""
 
 
 class RemoteConversation(Conversation):
@@ -68,113 +66,138 @@ class RemoteConversation(Conversation):
         self._remote: RemoteSession = session
         self._passing = False
         """Whether the leader answers the client's messages now."""
-        self._there: dict[bytes, bytes] = {}
-        """The statements that the leader has prepared: by name, their Parse messages."""
-        self._unsure: list[bytes] = []
-        """Those of them that an error may have prevented."""
-        self._sent: set[bytes] = set()
-        """Names that the leader may know."""
-        self._here: dict[bytes, bytes] = {}
-        """Those that are prepared here."""
+        estate = greeting.estate
+        self._journal = self.output.journal = Journal({}) if estate is None else estate.journal
+        self._statements = RemoteStatements(self._upstream, session.prepared, self._journal.statements)
+        self._batch: Sequence[frontend.Message] = ()
+        """The messages that are being answered at once."""
+        self._journaled = 0
+        """How many of them the journal has."""
+        self._granted: Granted | None = None
         self._bound: bytes | None = None
         """The Bind message of the unnamed portal, if it was bound here and has not run."""
         self._portal_here = False
         """Whether the unnamed portal is this node's."""
-        self._midway = False
-        """Whether the leader waits for the rest of a batch."""
-        self._may_end = False
-        """Whether what the leader does now may end a transaction block."""
         self._immediate[QUERY] = self._query_now
-        self._said_why = False
-        """Whether the leader has answered a part of the present batch with an error."""
-        self._lost_before = False
+        self._lost_before = estate is not None and estate.lost
         """Whether the client's transaction is lost, and it does not know it."""
-        if greeting.estate is not None:
-            self._here.update(greeting.estate.statements)
-            self._skipping = greeting.estate.skipping
-            self._lost_before = greeting.estate.lost
-        self._listen()
+        self._skipping = estate is not None and estate.skipping
+        self._upstream.hearer = self
 
-    # ---- what the leader says --------------------------------------------------------------------
+    # ---- what the leader says: see `Hearer` ------------------------------------------------------
 
-    def _take(self, news: News) -> None:
+    def relay(self, data: bytes) -> None:
+        """Answers for the client."""
+        self.output.add(data)
+
+    def heard(self) -> None:
+        """Write the answers. Those before a commit leave with its ReadyForQuery."""
+        if self._granted is None or not self._granted.permit.ends_batch:
+            self._write_answers()
+
+    def _write_answers(self) -> None:
+        self.output.flush()
+        if self._journal.diverged:
+            self._upstream.close()
+
+    def take_news(self, news: News) -> None:
+        """Something has changed of the session."""
         self._remote.take(news)
 
-    def _failed_there(self) -> None:
-        """The leader has answered with an error: what stood behind it was not done."""
-        self._said_why = True
-        for name in self._unsure:
-            self._there.pop(name, None)
+    def prepared_there(self, name: bytes, body: bytes | None) -> None:
+        """The leader has carried out the client's Parse; None: its Close."""
+        self._journal.prepared(name, body)
 
-    def _returned(self, status: str) -> None:
-        self._unsure.clear()
-        self._said_why = False
-        if not self._midway:
-            self._passing = False
-            self._remote.returned(status)
-            if self.ending:
-                self._connection.shut_down()
+    def forgotten_there(self, name: bytes) -> None:
+        """The statement of that name is deallocated; without a name, all are."""
+        for one in [name] if name else list(self._journal.statements):
+            self._statements.forget(one)
+            self._journal.prepared(one, None)
 
-    def _listen(self) -> None:
-        upstream = self._upstream
-        upstream.on_news = self._take
-        upstream.on_ready = self._returned
-        upstream.on_error = self._failed_there
-        upstream.on_lost = self._lost
-        upstream.on_full = self._hold_back
+    def failed_there(self, sqlstate: str) -> None:
+        """An error is about to be relayed."""
+        self._write_answers()
+        self._journal.error(sqlstate)
+        self._statements.failed()
+        if self._upstream.said_why:
+            self.output.journal = None  # the client hears why its session ends, also amid a replay
 
-    def _lost(self) -> None:
-        """The leader is gone. The session goes on at the next one, unless it was tied to this one."""
+    def ready_there(self, status: str) -> None:
+        """ReadyForQuery has been relayed."""
+        journal, granted = self._journal, self._granted
+        self._granted = None
+        self._write_answers()
+        if granted is not None and status != "I":
+            journal.spoil()  # a part of it is committed
+        self._told_ready(status)
+        if not journal.answered:
+            return
+        if journal.replaying:
+            journal.spoil()  # the replay has ended with fewer answers
+            self._upstream.close()
+            return
+        self._passing = False
+        self._statements.answered()
+        self._remote.returned(status)
+        if self.ending:
+            self._connection.shut_down()
+
+    def _told_ready(self, status: str) -> None:
+        self._journal.ready(status, self.output.queued)
+        if status == "I":
+            self.session.draws.recorded.clear()
+
+    def ignored_there(self) -> None:
+        """A Sync or a Query gets no ReadyForQuery."""
+        self._journal.ignored()
+
+    def may_commit(self, permit: Permit) -> bool:
+        """Whether the leader gets the permit that it asks for."""
+        journal = self._journal
+        if journal.replaying:
+            self._write_answers()
+        if journal.replaying:
+            journal.spoil()
+            self._upstream.close()
+            return False
+        self._granted = Granted(permit, self.session.instance.clock.monotonic_ns(), self._granted is None)
+        return True
+
+    def leader_gone(self) -> None:
+        """The session goes on at the next leader, unless it was tied to this one."""
         connection = self._connection
         if connection.lost or connection.transport is None:
             return
         if self._upstream.said_why:
             connection.transport.close()
         elif self._remote.tied:
-            error = LeaderLostError()
-            connection.terminate(TransactionError(error.message, error.sqlstate, hint=error.hint))
-        elif self._passing:
-            self._answer_for_it()
-        elif not self.running:
-            self._lost_before = self.session.status == "T" and self._remote.is_held
+            connection.terminate(ended())
+        else:
+            connection.lose_leader()
 
-    def _answer_for_it(self) -> None:
-        """Tell the client that its transaction is lost or, if that may have ended, that nobody knows its outcome."""
-        error = TransactionError(LeaderLostError().message, "40003", hint="Check whether it has been done.")
-        if self.session.in_block and not self._may_end:
-            error = lost_transaction()
-        if not self._said_why:
-            self.output.add_text(backend.error_response(error))
-        self._passing = self._said_why = False
-        status = "E" if self.session.in_block else "I"
-        for _ in range(self._upstream.unanswered):
-            self.output.ready(status)
-        self._skipping, self._midway = self._midway, False
-        self.output.flush()
-        self._remote.returned(status)
-
-    async def _go_on(self) -> None:
-        """Go on at the next leader. Raises DatabaseError."""
-        if self._remote.is_held and self.session.status != "E":
-            raise lost_transaction()
-        resumed = False
-        while not resumed:
-            try:
-                news = await self._attachment.renew(self._connection.write)
-            except LeaderLostError as error:
-                self._connection.terminate(TransactionError(error.message, error.sqlstate, hint=error.hint))
-                raise
-            self._upstream = self._attachment.upstream
-            self._there.clear()
-            self._sent.clear()
-            self._listen()
-            try:
-                await remote.resume(self._remote, self._upstream, news)
-                resumed = True
-            except LeaderLostError:  # it has just ceased to lead, too
-                resumed = False
-            if not resumed:
-                await self._upstream.ended(UNLED_SECONDS)
+    async def leave(self) -> Estate:
+        """End the session; what the next one has to know. Raises DatabaseError when there can be none."""
+        journal, upstream, session = self._journal, self._upstream, self._remote
+        upstream.hearer = None
+        upstream.close()
+        if session.tied:
+            raise ended()
+        if upstream.amid_message and not journal.replaying:
+            raise Closed
+        status = journal.status if self._passing else session.status
+        known = await replay.settle(session, journal, self.output, self._granted)
+        if self._lost_before or not (upstream.replays or journal.empty):
+            known = not self._passing
+            journal.spoil()
+        debt = journal.owed(status if self._granted is None else "I")
+        estate = await replay.replayed(session, journal, debt)
+        if estate is None:
+            self.output.journal = None
+            for kind, body in reversed(list(journal.messages)[debt.messages :]):
+                self._connection.put_back(kind, body)  # they came during the replay
+            estate = replay.given_up(session, self.output, debt, known=known)
+        await self.close()
+        return estate
 
     @property
     def at_rest(self) -> bool:
@@ -186,7 +209,7 @@ class RemoteConversation(Conversation):
         if self._passing:
             self._attachment.cancel()
 
-    def _hold_back(self, full: bool) -> None:
+    def hold_back(self, full: bool) -> None:
         """The leader is slow to read: take no more from the client meanwhile."""
         transport = self._connection.transport
         if transport is not None and not transport.is_closing():
@@ -210,21 +233,53 @@ class RemoteConversation(Conversation):
     # ---- what the client says --------------------------------------------------------------------
 
     def greet(self) -> None:
-        """The leader has."""
+        """The leader has greeted the client. A transaction that an earlier leader held is replayed now."""
         self.session.settings.changed.clear()
+        if self._upstream.lost:
+            self.leader_gone()
+        self._passing = not self._journal.empty
+        for kind, body in self._journal.messages:
+            self._pass(kind, body)
+        if self._passing and self._journal.midway:
+            self._upstream.pass_on(FLUSH, b"")  # the client may have some of the answers
 
     def answer_now(self, messages: Sequence[frontend.Message]) -> int:
         """As for any session; while the leader answers, all are passed on."""
         self.wants_index = False
-        if self._lost_before:
+        if self._lost_before or self._connection.leader_lost:
             return 0
         if not self._passing:
-            return super().answer_now(messages)
+            self._batch, self._journaled = messages, 0
+            answered = super().answer_now(messages)
+            for place in range(self._journaled, answered):
+                self._journal.sent(messages[place])
+            self._batch = ()
+            return answered
         for count, (kind, body) in enumerate(messages):
             if kind == TERMINATE:
                 return count
+            self._journal.sent((kind, body))
             self._pass(kind, body)
         return len(messages)
+
+    def _taken(self, kind: int, body: bytes) -> None:
+        self._journal.sent((kind, body))
+
+    def _ready(self) -> None:
+        while self._journaled < len(self._batch):  # the journal has yet to hear of what this answers
+            message = self._batch[self._journaled]
+            self._journaled += 1
+            self._journal.sent(message)
+            if message[0] in _ENDING:
+                break
+        super()._ready()
+        self._told_ready(self.session.status)
+
+    async def _failed(self, error: DatabaseError) -> None:
+        if isinstance(error, LeaderLostError):
+            raise error
+        self._journal.error(error.sqlstate)
+        await super()._failed(error)
 
     def ask_index(self, told: Callable[[], None]) -> None:
         """Call `told`, later, when there is a read index."""
@@ -262,29 +317,12 @@ class RemoteConversation(Conversation):
 
     async def _hand_over(self, kind: int, body: bytes) -> None:
         """Let the leader answer from this message on. Raises what it says of the transaction so far."""
-        if self._remote.unled:
-            self._remote.unled = False
-            await self._upstream.ended(UNLED_SECONDS)
-        informed = False
-        while not informed:
-            if self._upstream.lost:
-                await self._go_on()
-            held = self._remote.is_held
-            gone: LeaderLostError | None = None
-            try:
-                await self._inform(kind, body)
-            except LeaderLostError as error:
-                gone = error
-            informed = gone is None
-            if gone is not None:  # it has just ceased to lead, and the connection to it is about to end
-                await self._upstream.ended(UNLED_SECONDS)
-                if not self._upstream.lost:
-                    raise gone
-                if not held:
-                    self._remote.begin_again()
+        await self._inform(kind, body)
         await self._upstream.settle()
+        if self._upstream.lost:
+            raise LeaderLostError(asked=False)
         self.output.flush()
-        self._passing, self._may_end = True, False
+        self._passing = True
 
     async def _inform(self, kind: int, body: bytes) -> None:
         """Bring this node and the leader to know the same, before the leader answers a message."""
@@ -292,75 +330,31 @@ class RemoteConversation(Conversation):
             await self._remote.catch_up()
             bound = body if kind == BIND else self._bound
             if bound is not None:  # the client may have been told what it returns
-                prepared = self.session.prepared.get(_name(bound[bound.index(b"\0") + 1 :]).decode())
+                prepared = self.session.prepared.get(_statement_of(bound).decode())
                 if prepared is not None:
                     self.session.refreshed(prepared)
         await self._remote.hand_over()
 
     def _pass(self, kind: int, body: bytes) -> None:
         """Pass a message on, behind what the leader has to know before it."""
-        upstream = self._upstream
-        if kind in _BATCHED:
-            self._midway = True
-        elif kind in (SYNC, QUERY, FUNCTION_CALL):
-            self._midway = False
+        upstream, statements = self._upstream, self._statements
         if kind == PARSE:
-            name = _name(body)
-            self._close_there(name)
-            self._learns(name, body)
-            self._here.pop(name, None)
-            self._remote.prepared.pop(name.decode(errors="replace"), None)
+            statements.parsed_there(_name(body), body)
         elif kind == BIND:
             self._bound, self._portal_here = None, False
-            self._make_known(_name(body[body.index(b"\0") + 1 :]))
+            statements.make_known(_statement_of(body))
         elif kind == DESCRIBE and body[:1] == b"S":
-            self._make_known(_name(body[1:]))
+            statements.make_known(_name(body[1:]))
         elif kind == CLOSE and body[:1] == b"S":
-            self._there.pop(_name(body[1:]), None)
-            self._forget(_name(body[1:]))
+            statements.forget(_name(body[1:]))
         elif kind in (DESCRIBE, EXECUTE) and self._bound is not None:
             bound, self._bound, self._portal_here = self._bound, None, False
-            self._make_known(_name(bound[bound.index(b"\0") + 1 :]))
+            statements.make_known(_statement_of(bound))
             upstream.pass_on(BIND, bound, hidden=True)
-        elif kind == EXECUTE and body[:1] != b"\0":
-            self._may_end = True  # a portal of an earlier batch, perhaps
         elif kind == QUERY:
-            self._may_end = self._may_end or _ENDS.search(body) is not None
-            self._forget(b"")
-            self._there.pop(b"", None)
-            if _FORGETS.search(body.decode(errors="replace")):
-                self._here.clear()
-                self._there.clear()
-                self._remote.prepared.clear()
+            statements.forget(b"")
+            statements.before(body)
         upstream.pass_on(kind, body)
-
-    def _make_known(self, name: bytes) -> None:
-        """Let the leader have a statement that was prepared here."""
-        body = self._here.get(name)
-        text = body or self._there.get(name)
-        self._may_end = self._may_end or text is None or _ENDS.search(text) is not None
-        if body is not None and self._there.get(name) != body:
-            self._close_there(name)
-            self._upstream.pass_on(PARSE, body, hidden=True)
-            self._learns(name, body)
-
-    def _close_there(self, name: bytes) -> None:
-        """A name can be given again only once the statement that has it is closed."""
-        self._there.pop(name, None)
-        if name in self._sent:
-            self._sent.discard(name)
-            self._upstream.pass_on(CLOSE, b"S" + name + b"\0", hidden=True)
-
-    def _learns(self, name: bytes, body: bytes) -> None:
-        """The leader is being sent a statement."""
-        self._there[name] = body
-        self._unsure.append(name)
-        if name:
-            self._sent.add(name)
-
-    def _forget(self, name: bytes) -> None:
-        self._here.pop(name, None)
-        self._remote.prepared.pop(name.decode(errors="replace"), None)
 
     # ---- what is answered here -------------------------------------------------------------------
 
@@ -375,23 +369,24 @@ class RemoteConversation(Conversation):
     def _parse(self, body: bytes) -> bool:
         self._check_text()
         name = _name(body)
-        if name and name in self._here:
+        if name and name in self._journal.statements:
             raise QueryError(f'prepared statement "{name.decode()}" already exists', "42P05")
         try:
             super()._parse(body)
         except DatabaseError:  # the name is taken, or the statement is one too many
             raise LeaderNeededError from None
-        self._here[name] = body
+        self._statements.here[name] = body
+        self._journal.prepared(name, body)
         return True
 
     def _bind(self, body: bytes) -> bool:
         self._check_text()
-        portal, statement = _name(body), _name(body[body.index(b"\0") + 1 :])
+        portal, statement = _name(body), _statement_of(body)
         if portal:
             raise LeaderNeededError  # it may be read in portions, between other statements
         known = statement.decode()
-        if statement in self._there and known not in self.session.prepared:
-            self._prepare_too(known, self._there[statement])
+        if known not in self.session.prepared:
+            self._prepare_too(known, self._statements.there.get(statement) or self._statements.here.get(statement))
         if not self._remote.takes(self._current(known)):
             raise LeaderNeededError
         try:
@@ -411,13 +406,15 @@ class RemoteConversation(Conversation):
             raise LeaderNeededError
         return self.session.refreshed(prepared)
 
-    def _prepare_too(self, name: str, body: bytes) -> None:
-        """Prepare here what the leader has prepared."""
+    def _prepare_too(self, name: str, body: bytes | None) -> None:
+        """Prepare here what the leader has prepared, or what the client had before it had this leader."""
+        if body is None:
+            return
         message = frontend.read_parse(body)
         prepared = self.session.prepare(message.query, message.parameter_types)
         if prepared is not None:
             self.session.prepared[name] = prepared
-            self._here[name.encode()] = body
+            self._statements.here[name.encode()] = body
 
     def _describe(self, body: bytes) -> bool:
         self._check_text()
@@ -448,18 +445,24 @@ class RemoteConversation(Conversation):
             raise LeaderNeededError
         if kind == CLOSE and body != b"P\0":
             name = _name(body[1:])
-            if body[:1] == b"P" or name in self._there:
+            if body[:1] == b"P" or name in self._statements.there:
                 raise LeaderNeededError
-            self._here.pop(name, None)
+            self._statements.forget(name)
+            self._journal.prepared(name, None)
         await super()._carry_out(kind, body)
 
     async def _execute(self, name: str, rows_max: int) -> None:
         self._remote.next_runs = self._next_runs if self._connection.coming else None
+        begun = self.session.open_transaction is not None
         try:
             await super()._execute(name, rows_max)
         finally:
             self._remote.next_runs = None  # a simple query is one run
         self._bound = None
+        # A COMMIT must not be replayed. One that is answered at once, amid a batch, has had nothing to commit.
+        if begun and not self._batch and self.session.open_transaction is None and not self.session.in_block:
+            self._journal.ended(self.output.queued)
+            self.session.draws.recorded.clear()
 
     def _next_runs(self, prepared: Prepared) -> Iterator[Sequence[Any]]:
         """The parameters with which the client runs the same statement again and again, before it does anything else.
@@ -484,9 +487,7 @@ class RemoteConversation(Conversation):
         if known is None or known.parameter_types or not self._remote.takes(known):
             raise LeaderNeededError
         self._bound, self._portal_here = None, False
-        self._here.pop(b"", None)
-        if self._there.pop(b"", None) is not None:
-            self._upstream.pass_on(CLOSE, b"S\0", hidden=True)
+        self._statements.drop_unnamed()
         await super()._simple_query(text)
 
     async def _prepared(self, text: str) -> Prepared | None:
@@ -507,6 +508,11 @@ def _rolls_back(kind: int, body: bytes) -> bool:
     """Whether a message asks for nothing but the end of a lost transaction."""
     text = body[body.index(b"\0") + 1 :] if kind == PARSE else body
     return kind in (PARSE, QUERY) and _ROLLS_BACK.match(text) is not None
+
+
+def _statement_of(bind: bytes) -> bytes:
+    """The name of the statement that a Bind message names."""
+    return _name(bind[bind.index(b"\0") + 1 :])
 
 
 def _name(body: bytes) -> bytes:

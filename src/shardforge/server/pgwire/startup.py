@@ -162,7 +162,7 @@ def _origin(connection: Connection, body: bytes) -> Origin:
     """The client as another node is told of it. Raises Closed when it has gone."""
     host, port = connection.address
     packet = (len(body) + 4).to_bytes(4, "big") + body
-    return Origin(host, port, connection.tls, packet, connection.tls_binding, runs_statements=True)
+    return Origin(host, port, connection.tls, packet, connection.tls_binding, runs_statements=True, replays=True)
 
 
 def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) -> None:

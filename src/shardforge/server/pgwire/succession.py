@@ -1,26 +1,36 @@
-"""How a client goes on when the node that it is connected to ceases to lead.
+"""How a client goes on when its leader leads no more, be that its own node or another one.
 
-Its session here ends, and what another leader has to know of it is kept. With its next message the client is logged in
-there, as clients of any other node are, and notices nothing but the time that it takes. A transaction that was under
-way is lost, which the client is told once.
+Its session ends, and what another leader has to know of it is kept. The client is logged in there, and notices nothing
+but the time that it takes. A transaction that was under way is replayed (`replay`), if another node held it. Otherwise
+it is lost, which the client is told once.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from shardforge.endings import undone_by
+from shardforge.errors import ConsensusError
 from shardforge.server import remote
 from shardforge.server.pgwire.attachment import Attachment, log_in
+from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.startup import Greeting
+from shardforge.sql.functions.draws import Draw
 from shardforge.sql.remote.service import is_tied
+from shardforge.sql.remote.transaction import LeaderLostError
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
+
+LEADERS_MAX: Final = 5
+"""How many a session tries, one after the other, before it ends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,14 +38,17 @@ class Estate:
     """What is left of a session when its leader leads no more."""
 
     settings: dict[str, str]
-    statements: dict[bytes, bytes]
-    """Those that the client has prepared: by name, their Parse messages."""
-    status: str
-    """Of the transaction, as the client knows it."""
-    skipping: bool
+    journal: Journal
+    """The statements that the client has prepared, and the messages that are to be replayed."""
+    status: str = "I"
+    """Of the transaction, as the client knows it, unless that is replayed."""
+    skipping: bool = False
     """Whether the client has been told an error, and everything up to its next Sync is skipped."""
-    lost: bool
+    lost: bool = False
     """Whether something was under way that the client has not been told the end of."""
+    draws: Sequence[Draw] = ()
+    began_us: int = 0
+    """Of the transaction that is replayed (`Draws`)."""
 
 
 def may_go_on(session: Session) -> bool:
@@ -53,17 +66,26 @@ def has_begun(session: Session) -> bool:
 
 async def successor(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
     """The client's session at the present leader. Raises DatabaseError."""
+    for _ in range(LEADERS_MAX - 1):
+        with suppress(LeaderLostError):  # this one has just ceased to lead, too
+            return await _logged_in(connection, before, estate)
+    return await _logged_in(connection, before, estate)
+
+
+async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
     forwarding, origin = connection.forwarding, before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
-    upstream, news = await log_in(forwarding, origin, connection.write)
+    upstream, news = await log_in(forwarding, origin)
     ended = before.session
     # The client cancels its statements by the number and the key that it was given first.
     known = msgspec.structs.replace(news, process_id=ended.process_id, secret=ended.secret)
     with upstream.closed_on_error():
+        if not estate.journal.empty and not news.permits:
+            raise ConsensusError("the node that leads now is of an earlier version", "57P01", hint="Connect again.")
         session = await remote.begin(connection.sessions, upstream, known, before.host)
         session.settings.resume(estate.settings)
         session.status = estate.status
-        await session.resume(upstream, news)
+        await undone_by(session.resume(news, estate.draws, estate.began_us), session.close)
     attachment = Attachment(forwarding, origin, upstream)
     return Greeting(before.user, before.database, before.host, session, origin, attachment, estate)

@@ -1,7 +1,7 @@
 """A client's connection to the node that leads, seen from the node that the client is connected to.
 
-What the leader says to the client is passed on as it comes, in part where a message is large. News of the session are
-taken out, and so are answers to what the client has not asked for. Steps of transactions go as calls between the nodes.
+What the leader says to the client is passed on as it comes, in part where a message is large. Asides are taken out, and
+so are answers to what the client has not asked for. Steps of transactions go as calls between the nodes.
 """
 
 from __future__ import annotations
@@ -11,66 +11,116 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import backend
-from shardforge.server.steps import GIVE_UP, ID_BYTES, STEP
-from shardforge.sql.remote.messages import News, decode_news, unpack_answer
+from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT
+from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP
+from shardforge.sql.remote.messages import News, Permit, decode_news, decode_permit, unpack_answer
 from shardforge.sql.remote.transaction import LeaderLostError
 
-NEWS: Final = b"h"
-"""From the leader: what has changed of the session."""
 GIVE_UP_SECONDS: Final = 5.0
 """How long a step that is cancelled may take until the leader has said how it ended."""
+WHOLE_BYTES_MAX: Final = 1 << 16
+"""A larger message is passed on in parts. No error can follow a part: the session ends if the leader is lost then."""
 
 Call = Callable[[str, bytes, float], asyncio.Future[bytes]]
 """Calls the leader: the method, what it takes, and how many seconds it has."""
 
 _HEADER: Final = 5
-_NEWS, _READY, _ERROR, _AUTHENTICATION = b"hZER"
+_READY, _ERROR, _AUTHENTICATION = b"ZER"
+_PARSE, _CLOSE = b"PC"
 _UNANSWERED, _ENDED = "08006", "57P01"
 """What a call that nobody answers ends with, and one of a session that has ended."""
 _COMPLETED: Final = b"123"
 """ParseComplete, BindComplete, CloseComplete."""
-_READ_HERE: Final = frozenset((_NEWS, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
+_READ_HERE: Final = frozenset((NEWS, PERMIT, IGNORED, FORGOTTEN, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
 _SILENT: Final = (0, 12)
 """Authentication messages that want no answer: it is over, or nearly."""
+
+
+class Hearer(Protocol):
+    """Who hears the leader, once the client is logged in."""
+
+    def relay(self, data: bytes) -> None:
+        """Answers for the client."""
+        ...
+
+    def heard(self) -> None:
+        """Nothing more has come for now."""
+        ...
+
+    def take_news(self, news: News) -> None:
+        """Something has changed of the session."""
+        ...
+
+    def prepared_there(self, name: bytes, body: bytes | None) -> None:
+        """The leader has carried out the client's Parse; None: its Close."""
+        ...
+
+    def forgotten_there(self, name: bytes) -> None:
+        """See `FORGOTTEN`."""
+        ...
+
+    def failed_there(self, sqlstate: str) -> None:
+        """An error is about to be relayed."""
+        ...
+
+    def ready_there(self, status: str) -> None:
+        """ReadyForQuery has been relayed."""
+        ...
+
+    def ignored_there(self) -> None:
+        """See `IGNORED`."""
+        ...
+
+    def may_commit(self, permit: Permit) -> bool:
+        """Whether the leader gets the permit that it asks for."""
+        ...
+
+    def hold_back(self, full: bool) -> None:
+        """Whether the leader is slow to read."""
+        ...
+
+    def leader_gone(self) -> None:
+        """The connection has ended."""
+        ...
 
 
 class Upstream(asyncio.Protocol):
     """The connection to the leader, for one client."""
 
     def __init__(self, to_client: Callable[[bytes], None], call: Call) -> None:
+        """`to_client` gets what the leader says while the client logs in."""
         self._call = call
+        self._to_client = to_client
         self.transport: asyncio.Transport | None = None
         self.news: News | None = None
-        """The first; what comes later is told to `on_news`."""
-        self.on_news: Callable[[News], None] = lambda news: None
-        self.on_ready: Callable[[str], None] = lambda status: None
-        """Told the transaction status when the leader has answered everything."""
-        self.on_error: Callable[[], None] = lambda: None
-        """Told when the client is told an error."""
-        self.on_lost: Callable[[], None] = lambda: None
-        self.on_full: Callable[[bool], None] = lambda full: None
-        """Told whether the leader is slow to read."""
+        """The first; what comes later is told to the hearer."""
+        self.hearer: Hearer | None = None
         self.lost = False
         self.said_why = False
         """Whether the client has been told why the leader ends the connection."""
-        self.unanswered = 0
-        """How many times it has to say that it is ready for the next."""
-        self.to_client = to_client
         self._rest = b""
         self._left = 0
         """So much of a message that was begun is still to be passed on."""
-        self._expected: deque[bool | None] = deque()
-        """Completions to come, and whether they are for this node only; None: the end of a batch."""
+        self._expected: deque[tuple[int, bytes, bool] | None] = deque()
+        """Messages whose completions are to come, and whether these are for this node only; None: a batch ends."""
         self._told: asyncio.Future[bytes] | None = None
         self._turn = ""
         """Whose turn it is at the beginning; empty: not known yet."""
-        self._ends: list[asyncio.Future[None]] = []
-        """Those who wait for the connection to end."""
         self._waiter: asyncio.Future[None] | None = None
+
+    @property
+    def replays(self) -> bool:
+        """Whether the leader knows all asides: one of an earlier version commits without a permit."""
+        return self.news is not None and self.news.permits
+
+    @property
+    def amid_message(self) -> bool:
+        """Whether only a part of a message has been relayed."""
+        return self._left > 0
 
     # ---- transport's side ------------------------------------------------------------------------
 
@@ -82,17 +132,18 @@ class Upstream(asyncio.Protocol):
         """The leader, or the way to it, is gone."""
         self.lost = True
         self._wake("lost")
-        for waiter in self._ends:
-            _settle(waiter)
-        self.on_lost()
+        if self.hearer is not None:
+            self.hearer.leader_gone()
 
     def pause_writing(self) -> None:
         """The leader is slow to read."""
-        self.on_full(True)
+        if self.hearer is not None:
+            self.hearer.hold_back(True)
 
     def resume_writing(self) -> None:
         """The leader reads again."""
-        self.on_full(False)
+        if self.hearer is not None:
+            self.hearer.hold_back(False)
 
     def data_received(self, data: bytes) -> None:
         """Take out what is for this node, and pass the rest on."""
@@ -102,60 +153,92 @@ class Upstream(asyncio.Protocol):
         position = min(self._left, size)
         self._left -= position
         start = 0
-        pieces: list[bytes] = []
         while size - position >= _HEADER:
             kind = data[position]
             end = position + 1 + int.from_bytes(data[position + 1 : position + _HEADER], "big")
+            if end > size and (kind in _READ_HERE or end - position <= WHOLE_BYTES_MAX):
+                break
             if kind in _READ_HERE:
-                if end > size:
-                    break
-                pieces.append(data[start:position])
+                self._relay(data[start:position])
+                self._take(kind, data[position:end])
                 start = end
-                if self._take(kind, data[position + _HEADER : end]):
-                    pieces.append(data[position:end])
-                if kind == _READY:
-                    self._pass(pieces)
-                    self._ready(data[end - 1])
             elif end > size:
                 self._left = end - size
                 end = size
             position = end
-        pieces.append(data[start:position])
-        self._pass(pieces)
+        self._relay(data[start:position])
         self._rest = data[position:]
+        if self.hearer is not None:
+            self.hearer.heard()
 
-    def _pass(self, pieces: list[bytes]) -> None:
-        data = b"".join(pieces)
-        if data:
-            self.to_client(data)
-        pieces.clear()
+    def _relay(self, data: bytes) -> None:
+        if not data:
+            return
+        if self.hearer is None:
+            self._to_client(data)
+        else:
+            self.hearer.relay(data)
 
-    def _take(self, kind: int, body: bytes) -> bool:
-        """Take a message; whether it is for the client too."""
-        if kind == _NEWS:
-            news = decode_news(body)
-            if self.news is None:
-                self.news = news
-            else:
-                self.on_news(news)
-            return False
+    def _take(self, kind: int, message: bytes) -> None:
+        """Take a message that matters to this node."""
+        hearer, body = self.hearer, message[_HEADER:]
         if kind == _ERROR:
             self.said_why = b"\0VFATAL\0" in body
-            self.on_error()
-        if kind == _AUTHENTICATION and int.from_bytes(body[:4], "big") not in _SILENT:
-            self._wake("client")
-        if kind in _COMPLETED and self._expected:
-            return not self._expected.popleft()
-        return True
+        if hearer is None:
+            self._take_greeting(kind, message)
+        elif kind == NEWS:
+            hearer.take_news(decode_news(body))
+        elif kind == PERMIT:
+            self._permit(hearer, decode_permit(body))
+        elif kind == IGNORED:
+            self._end_batch()
+            hearer.ignored_there()
+        elif kind == FORGOTTEN:
+            hearer.forgotten_there(body)
+        elif kind == _READY:
+            self._end_batch()
+            hearer.relay(message)
+            hearer.ready_there(chr(body[0]))
+        elif kind == _ERROR:
+            hearer.failed_there(body.partition(b"\0C")[2][:5].decode())
+            hearer.relay(message)
+        else:
+            self._completed(hearer, message)
 
-    def _ready(self, status: int) -> None:
+    def _take_greeting(self, kind: int, message: bytes) -> None:
+        if kind == NEWS:
+            self.news = self.news or decode_news(message[_HEADER:])
+            return
+        self._to_client(message)
+        if kind == _READY:
+            self._wake("ready")
+        elif kind == _AUTHENTICATION and int.from_bytes(message[_HEADER : _HEADER + 4], "big") not in _SILENT:
+            self._wake("client")
+
+    def _completed(self, hearer: Hearer, message: bytes) -> None:
+        asked = self._expected.popleft()
+        assert asked is not None, "a completion comes before the end of its batch"
+        kind, body, hidden = asked
+        if hidden:
+            return
+        hearer.relay(message)
+        if kind == _PARSE:
+            hearer.prepared_there(body[: body.index(b"\0")], body)
+        elif kind == _CLOSE and body[:1] == b"S":
+            hearer.prepared_there(body[1:-1], None)
+
+    def _end_batch(self) -> None:
         while self._expected and self._expected.popleft() is not None:
             pass  # what stood behind an error has no completion
-        self.unanswered -= 1
-        if self.unanswered <= 0:
-            self.unanswered = 0
-            self.on_ready(chr(status))
-            self._wake("ready")
+
+    def _permit(self, hearer: Hearer, permit: Permit) -> None:
+        if not self.lost and hearer.may_commit(permit):
+            granted = self._call(GRANT, self._number() + permit.number.to_bytes(8, "big"), inf)
+            granted.add_done_callback(self._granted)
+
+    def _granted(self, answer: asyncio.Future[bytes]) -> None:
+        if answer.cancelled() or answer.exception() is not None:
+            self.close()  # the leader may wait for the permit still
 
     # ---- the beginning ---------------------------------------------------------------------------
 
@@ -178,10 +261,9 @@ class Upstream(asyncio.Protocol):
     def pass_on(self, kind: int, body: bytes, *, hidden: bool = False) -> None:
         """Pass on a client's message. `hidden`: the client has its answer already."""
         if kind in b"PBC":
-            self._expected.append(hidden)
+            self._expected.append((kind, body, hidden))
         elif kind in b"QSF":
             self._expected.append(None)
-            self.unanswered += 1
         self._write(bytes((kind,)), body)
 
     def _write(self, kind: bytes, body: bytes) -> None:
@@ -223,23 +305,11 @@ class Upstream(asyncio.Protocol):
                 raise LeaderLostError(asked=given_up or error.sqlstate == _UNANSWERED) from None
             raise
         news, answer = unpack_answer(found)
-        if news:
-            self.on_news(decode_news(news))
+        if news and self.hearer is not None:
+            self.hearer.take_news(decode_news(news))
         if given_up and not decides:
             raise asyncio.CancelledError  # it had been answered already: what follows is not to be done all the same
         return answer
-
-    async def ended(self, seconds: float) -> None:
-        """Return when the connection has ended, or after so long."""
-        if not self.lost:
-            loop = asyncio.get_running_loop()
-            waiter: asyncio.Future[None] = loop.create_future()
-            self._ends.append(waiter)
-            timer = loop.call_later(seconds, _settle, waiter)
-            try:
-                await waiter
-            finally:
-                timer.cancel()
 
     @contextmanager
     def closed_on_error(self) -> Iterator[None]:
@@ -254,11 +324,6 @@ class Upstream(asyncio.Protocol):
         """End the connection."""
         if self.transport is not None:
             self.transport.close()
-
-
-def _settle(waiter: asyncio.Future[None]) -> None:
-    if not waiter.done():
-        waiter.set_result(None)
 
 
 def _forget(answer: asyncio.Future[bytes]) -> None:

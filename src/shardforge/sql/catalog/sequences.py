@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.sql.functions.draws import Draws
 from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
@@ -221,10 +222,11 @@ class TransactionModes(Protocol):
 class SequenceState:
     """What one session remembers of sequences: the values that it was given, for currval and lastval."""
 
-    __slots__ = ("current", "last", "modes", "wanted")
+    __slots__ = ("current", "draws", "last", "modes", "wanted")
 
-    def __init__(self, modes: TransactionModes) -> None:
+    def __init__(self, modes: TransactionModes, draws: Draws) -> None:
         self.modes = modes
+        self.draws = draws
         self.current: dict[int, int] = {}
         self.last: int | None = None
         self.wanted = CACHE_AHEAD
@@ -262,11 +264,14 @@ class SequenceFunctions:
         state = self._state
         if state.modes.reads_only:
             raise _read_only("nextval()")
-        value = self._store.take(sequence)
+        known = state.draws.again(sequence.storage_id)
+        value = known if isinstance(known, int) else self._store.take(sequence)
         if value is None:
             wanted = state.wanted
             state.wanted = min(wanted * 2, MOST_AHEAD)
             raise MustWaitError(lambda: self._store.reserve(sequence, wanted))
+        if known is None:
+            state.draws.record(sequence.storage_id, value)
         state.current[sequence.id] = value
         state.last = sequence.id
         return value
@@ -304,6 +309,7 @@ class SequenceFunctions:
             raise _read_only("setval()")
 
         async def store() -> None:
+            state.draws.forget(sequence.storage_id)
             await self._store.set(sequence, value, called=called)
             if called:
                 state.current[sequence.id] = value

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from shardforge.ports import Clock
+from shardforge.sql.functions.draws import Draws
 from shardforge.sql.functions.waiting import Steps
 from shardforge.sql.types.base import TypeSettings
 
@@ -23,6 +24,7 @@ class EvalContext:
     __slots__ = (
         "catalog",
         "clock",
+        "draws",
         "random",
         "session",
         "settings",
@@ -38,6 +40,7 @@ class EvalContext:
         session: Any,
         clock: Clock,
         random: Random,
+        draws: Draws | None = None,
         catalog: Any = None,
         transaction_us: int = 0,
         statement_us: int = 0,
@@ -45,6 +48,7 @@ class EvalContext:
         self.settings = settings
         self.session = session
         self.random = random
+        self.draws = draws or Draws()
         self.catalog = catalog
         self.transaction_us = transaction_us
         self.statement_us = statement_us

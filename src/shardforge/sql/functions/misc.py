@@ -13,6 +13,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.draws import UUIDS
 from shardforge.sql.functions.math import out_of_range
 from shardforge.sql.functions.numeric import numeric_add, numeric_div_trunc
 from shardforge.sql.functions.registry import implements
@@ -76,13 +77,18 @@ implements("pg_num_nulls")(lambda *args: sum(arg is None for arg in args))
 implements("pg_num_nonnulls")(lambda *args: sum(arg is not None for arg in args))
 
 
-@implements("gen_random_uuid", "pg_random_uuid", context=True)
+@implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4", context=True)
 def gen_random_uuid(context: EvalContext) -> bytes:
     """A version 4 UUID."""
+    known = context.draws.again(UUIDS)
+    if isinstance(known, bytes):
+        return known
     bits = context.random.getrandbits(128)
     bits = bits & ~(0xF << 76) | 4 << 76
     bits = bits & ~(0x3 << 62) | 2 << 62
-    return bits.to_bytes(16, "big")
+    made = bits.to_bytes(16, "big")
+    context.draws.record(UUIDS, made)
+    return made
 
 
 # ---------------------------------------------------------------- sizes

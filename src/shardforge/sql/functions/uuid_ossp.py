@@ -14,7 +14,6 @@ implements("uuid_ns_oid")(lambda: uuid.NAMESPACE_OID.bytes)
 implements("uuid_ns_x500")(lambda: uuid.NAMESPACE_X500.bytes)
 implements("uuid_generate_v1")(lambda: uuid.uuid1().bytes)
 implements("uuid_generate_v3")(lambda space, name: uuid.uuid3(uuid.UUID(bytes=space), name).bytes)
-implements("uuid_generate_v4")(lambda: uuid.uuid4().bytes)
 implements("uuid_generate_v5")(lambda space, name: uuid.uuid5(uuid.UUID(bytes=space), name).bytes)
 
 

@@ -6,6 +6,7 @@ Every message is a msgpack array with room to grow at its end.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from random import Random
 from typing import Final, TypeAlias
 
 import msgspec
@@ -101,6 +102,9 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Have the settings of a session whose last leader was lost. Answered with `True`."""
 
     settings: dict[str, str]
+    draws: Sequence[tuple[int, int | bytes]] = ()
+    """Of the transaction that is replayed next (`Draws`)."""
+    began_us: int = 0
 
 
 Request: TypeAlias = (
@@ -184,6 +188,26 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     """Whether this leader lets commits have numbers."""
     position: int = -1
     """Of the leader's catalog. A leader that tells it also knows `WaitPolicy.PROPOSE`."""
+    permits: bool = False
+    """Whether this leader asks for a permit before it commits."""
+    pending: dict[str, tuple[str | None, str | None]] = {}
+    """See `Settings.pending`."""
+    draws: Sequence[tuple[int, int | bytes]] = ()
+    """What statements that ran at the leader have drawn since the last news."""
+
+
+class Permit(msgspec.Struct, frozen=True, array_like=True):
+    """A commit that the leader asks the client's node to allow."""
+
+    number: int
+    """See `Transaction.number`."""
+    ends_batch: bool
+    """Whether the client's node has all answers to the batch, but for ReadyForQuery."""
+
+
+def commit_number(chance: Random) -> int:
+    """A number for a commit; never 0."""
+    return chance.getrandbits(63) | 1
 
 
 def pack_answer(news: bytes, answer: bytes) -> bytes:
@@ -200,6 +224,7 @@ def unpack_answer(data: bytes) -> tuple[bytes, bytes]:
 encode = msgspec.msgpack.Encoder().encode
 decode_step = msgspec.msgpack.Decoder(Step).decode
 decode_news = msgspec.msgpack.Decoder(News).decode
+decode_permit = msgspec.msgpack.Decoder(Permit).decode
 decode_value = msgspec.msgpack.Decoder(Value).decode
 decode_values = msgspec.msgpack.Decoder(Values).decode
 decode_rows = msgspec.msgpack.Decoder(Rows).decode

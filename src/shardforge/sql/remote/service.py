@@ -53,6 +53,7 @@ PAGE_ROWS: Final = 1024
 _STRENGTHS: Final = tuple(LockStrength)
 _POLICIES: Final = {policy.value: policy for policy in WaitPolicy}
 _MODES: Final = (None, *TableLockMode)
+_OF_LOST_LEADERSHIP: Final = ("40001", "40003", "57P03")
 
 Rows = AsyncGenerator[list[tuple[bytes, bytes]], None]
 
@@ -80,6 +81,8 @@ class TransactionService:
         """Whether a step is being taken."""
         self.over = False
         """Whether the session has ended, and with it the step that is being taken."""
+        self.on_permit: Callable[[int], None] = lambda number: None
+        """Told when the other node allows a commit."""
         self._node = node
         session.instance.copies.add(node, self, hang_up)
         self._scans: dict[int, Rows] = {}
@@ -106,11 +109,14 @@ class TransactionService:
         if ran:
             self._tied = is_tied(session)
             self._wrote = self._has_written()
+            session.draws.began_us = 0  # a block has it by now
         settings = session.settings
         began_us = session.transaction_us if session.in_block else 0
         now = settings.version, began_us, _is_open(session), self._tied, self._wrote
-        if now == self._told:
+        draws = session.draws.recorded
+        if now == self._told and not draws:
             return b""
+        session.draws.recorded = []
         changed: dict[str, str | None] = {}
         if settings.version != self._told[0]:
             before, self._settings = self._settings, settings.values()
@@ -129,6 +135,9 @@ class TransactionService:
                 *now[1:],
                 numbers=True,
                 position=catalog.position,
+                permits=session.client_node is not None,
+                pending=settings.pending(),
+                draws=draws,
             )
         )
 
@@ -141,6 +150,16 @@ class TransactionService:
         if writes is None:
             return bool(transaction.writes.changes)
         return writes is not transaction.writes or changes != writes.changes
+
+    def is_for_next_leader(self, error: DatabaseError, *, ending: bool) -> bool:
+        """Whether a failure may come from this node's leading no more, and the other node can ask the next leader.
+
+        `ending`: the session is about to end with this node's serving term.
+        """
+        session = self._session
+        if error.sqlstate not in _OF_LOST_LEADERSHIP or session.client_node is None or is_tied(session):
+            return False
+        return ending or not session.coordinator.serves()
 
     # ---- what it asks ----------------------------------------------------------------------------
 
@@ -179,7 +198,8 @@ class TransactionService:
             if failure is not None:
                 await self._session.fail()
                 if isinstance(failure, DatabaseError):
-                    raise failure
+                    lost = failure.sqlstate != "40003" and self.is_for_next_leader(failure, ending=self.over)
+                    raise ended_session() if lost else failure
                 raise ended_session() if self.over else cancelled_step()
         finally:
             self.busy = False
@@ -195,6 +215,7 @@ class TransactionService:
             return await self._ended(request, in_block=bool(step.flags & IN_BLOCK))
         if isinstance(request, Resume):
             self._session.settings.resume(request.settings)
+            self._session.draws.replay(request.draws, request.began_us)
             return encode(True)
         if isinstance(request, Draw):
             if not self._is_current(step.position):
@@ -398,7 +419,7 @@ def _is_open(session: Session) -> bool:
 def is_tied(session: Session) -> bool:
     """Whether the session has what only this leader knows."""
     return bool(
-        session.channels.listening
+        session.channels.wanted
         or any(session.advisory.held())
         or any(cursor.hold for cursor in session.cursors.values())
         or temporary.schema_of(session)

@@ -13,10 +13,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
-from shardforge.errors import ConsensusError, DatabaseError, TransactionError
+from shardforge.errors import DatabaseError, TransactionError
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.functions.draws import DRAWS_MAX, Draw
 from shardforge.sql.remote.catalog import RemoteCatalog
-from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Rollback, Step, encode
+from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Step, commit_number, encode
 from shardforge.sql.remote.numbers import RemoteNumbers
 from shardforge.sql.remote.replicas import LargeQueriesAtLeader, Outcomes, Replicas, only_reads
 from shardforge.sql.remote.scans import begun
@@ -27,7 +28,6 @@ from shardforge.sql.remote.transaction import (
     LeaderNeededError,
     RemoteCoordinator,
     RemoteTransaction,
-    lost_transaction,
 )
 from shardforge.sql.session import read_only
 from shardforge.sql.session.instance import Instance
@@ -41,7 +41,6 @@ from shardforge.txn.writes import WriteMemory
 
 _GONE: Final = ("57P03", "72000")
 """What is to be read is not here any more."""
-NUMBER_BITS: Final = 63
 RUNS_AHEAD: Final = 100
 """The rows of so many runs of a statement are locked together."""
 
@@ -90,8 +89,9 @@ class RemoteSession(Session):
         """Whether the session cannot go on at another leader."""
         self._wrote = news.wrote
         """Whether the transaction has writes that are not here."""
-        self.unled = False
-        """Whether the leader has said that it does not lead any more: it will end the connection."""
+        self._pending = news.pending
+        """What the transaction has set at the leader (`Settings.pending`)."""
+        self.draws.recording = True
         self.index: ReadIndex | None = None
         """The read index for the statements that are run in this turn of the event loop, if it has been asked for."""
         self.wants_index = False
@@ -112,6 +112,15 @@ class RemoteSession(Session):
         self.open = news.open
         self.tied = news.tied
         self._wrote = news.wrote
+        self._pending = news.pending
+        recorded = self.draws.recorded
+        recorded += news.draws[: DRAWS_MAX - len(recorded)]
+
+    def end_settings(self, *, committed: bool) -> None:
+        """Keep or undo what the transaction has set, where no leader has told of its end."""
+        if self._pending:
+            self.settings.mirror({name: values[committed] for name, values in self._pending.items()})
+            self._pending = {}
 
     def returned(self, status: str) -> None:
         """The leader has run statements, and is ready for the next: its transaction status."""
@@ -132,25 +141,18 @@ class RemoteSession(Session):
             return False
         return transaction.isolation is self.settings.isolation_level and transaction.read_only == self.read_only
 
-    async def resume(self, leader: Leader, news: News) -> None:
-        """Go on at another leader, where the session is new. Raises DatabaseError."""
-        self._term, self._numbers_commits = news.term, news.numbers
-        self._remote.takes_proposals = news.position >= 0
-        self._remote.leader = leader
+    async def resume(self, news: News, draws: Sequence[Draw], began_us: int) -> None:
+        """Let a new leader, which has told `news`, know what the session had before. Raises DatabaseError.
+
+        `draws` and `began_us` are those of the transaction that is replayed next.
+        """
+        leader = self._remote.leader
         settings = {name: value for name, value in self.settings.values().items() if news.settings.get(name) != value}
-        self.open = news.open
-        self.tied = self.unled = False
-        await leader.ask(encode(Step(Resume(settings))))
+        self.draws.recorded += draws
+        self.transaction_us = began_us or self.transaction_us
+        await leader.ask(encode(Step(Resume(settings, draws, began_us))))
         if self.status == "E":
             leader.tell(encode(Step(Fail(), flags=IN_BLOCK)))
-
-    @property
-    def is_held(self) -> bool:
-        """Whether a transaction has begun that only its leader can go on with."""
-        if self._transaction is None:
-            return False
-        transaction = self._remote_transaction()
-        return transaction.known or transaction.changes
 
     @property
     def is_old(self) -> bool:
@@ -298,7 +300,6 @@ class RemoteSession(Session):
 
     async def run(self, prepared: Prepared, params: Sequence[Any] = (), *, declined: bool = False) -> Outcome:
         """As in any session. Raises LeaderNeededError."""
-        alone = not self.is_held
         outcome = None if declined else self.run_now(prepared, params)
         if outcome is None and self.reads_replicas(prepared):
             index = self.index
@@ -318,25 +319,7 @@ class RemoteSession(Session):
         except LeaderNeededError:
             self.behind = self.open and runs_here(prepared)
             raise
-        except LeaderLostError:
-            if not alone:
-                raise lost_transaction() from None
-            self.begin_again()
-            raise LeaderNeededError from None
-        except ConsensusError:
-            if not alone:
-                raise
-            self.begin_again()
-            self._remote.leader.tell(encode(Step(Rollback())))  # there it has failed; that leader may go on, though
-            self.unled = True
-            raise LeaderNeededError from None
         return outcome
-
-    def begin_again(self) -> None:
-        """The transaction's first statement has met a leader that leads no more: nothing of it has happened."""
-        if self._transaction is not None:
-            self._remote_transaction().abandon()
-            self._transaction = None
 
     async def _lock_ahead(self, prepared: Prepared, params: Sequence[Any]) -> None:
         """Lock the row that the statement changes, and those of its next runs, with one question."""
@@ -396,29 +379,40 @@ class RemoteSession(Session):
             self.instance.telemetry.committed(self.database)
         return committed
 
+    async def _ended(self, *, committed: bool) -> None:
+        self.end_settings(committed=committed)
+        await super()._ended(committed=committed)
+
     async def _commit(self, transaction: Transaction) -> None:
-        """Commit. Where the leader cannot tell the outcome any more, ask the next one."""
-        outcomes, begun_ns = self._outcomes, self.instance.clock.monotonic_ns()
-        if outcomes is not None and self._numbers_commits:
-            transaction.number = self.instance.random.getrandbits(NUMBER_BITS) | 1
+        """Commit. Where the leader cannot tell the outcome any more, ask the next one.
+
+        Raises LeaderLostError when the commit has not happened because of that.
+        """
+        begun_ns = self.instance.clock.monotonic_ns()
+        if self._outcomes is not None and self._numbers_commits:
+            transaction.number = commit_number(self.instance.random)
         unknown: TransactionError | None = None
         try:
             await transaction.commit()
         except TransactionError as error:
-            if error.sqlstate != "40003" or outcomes is None or not transaction.number:
+            if error.sqlstate != "40003" or not transaction.number:
                 raise
             unknown = error
-        if unknown is None or outcomes is None:
+        if unknown is None:
             return
         try:
-            committed = await outcomes.outcome(transaction.number, self._term, begun_ns)
+            committed = await self.outcome(transaction.number, begun_ns)
         except asyncio.CancelledError:
             raise unknown from None
         if committed is None:
             raise unknown
         if not committed:
-            raise lost_transaction()
+            raise LeaderLostError(asked=False)
         transaction.committed = True
+
+    async def outcome(self, number: int, begun_ns: int) -> bool | None:
+        """Whether a commit has happened that the lost leader was to make; None: nobody can tell."""
+        return None if self._outcomes is None else await self._outcomes.outcome(number, self._term, begun_ns)
 
     async def fail(self) -> None:
         """A statement has failed: so has the leader's session, which lets nothing but its end happen any more."""

@@ -7,6 +7,7 @@ writes in it, at a statement that runs there, and at the commit. They stay here 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
 from shardforge.errors import ConsensusError, QueryError, TransactionError
@@ -61,6 +62,12 @@ class LeaderLostError(ConsensusError):
 def lost_transaction() -> TransactionError:
     """The error of a transaction whose leader was lost: nothing of it has happened."""
     return TransactionError(LeaderLostError().message, "40001", hint="The transaction might succeed if retried.")
+
+
+def ended() -> TransactionError:
+    """Why a session ends that cannot go on at another leader."""
+    error = LeaderLostError()
+    return TransactionError(error.message, error.sqlstate, hint=error.hint)
 
 
 class Leader(Protocol):
@@ -387,7 +394,7 @@ class RemoteTransaction(Transaction):
     async def commit(self) -> None:
         """Make the writes durable and visible, all or none; `committed` says whether that happened.
 
-        Raises what a commit of the leader's raises.
+        Raises what a commit of the leader's raises, and LeaderLostError where the commit has not been asked for.
         """
         assert self._open, "the transaction has ended"
         self._open = self._begins = False
@@ -399,7 +406,7 @@ class RemoteTransaction(Transaction):
         try:
             answer = await self._remote.leader.ask(self._step(Commit(self.number), written=True), decides=True)
         except LeaderLostError as lost:
-            raise (unknown_outcome() if lost.asked else lost_transaction()) from None
+            raise (unknown_outcome() if lost.asked else lost) from None
         finally:
             self.writes.forget()
         assert answer, "a commit begins no statement"
@@ -411,7 +418,8 @@ class RemoteTransaction(Transaction):
             self._open = False
             self.writes.forget()
             if self.known:
-                await self._remote.leader.ask(encode(Step(Rollback())))
+                with suppress(LeaderLostError):  # the transaction has ended with its leader
+                    await self._remote.leader.ask(encode(Step(Rollback())))
 
     def abandon(self) -> None:
         """It goes on at the leader, or has ended there."""

@@ -105,6 +105,11 @@ class SessionChannels:
         """(channel, payload) and size, in order: each is sent once."""
         self._sent_bytes = 0
 
+    @property
+    def wanted(self) -> bool:
+        """Whether the session listens, or does once its transaction has committed."""
+        return bool(self.listening) or any(on for _, on in self._changes)
+
     def speak(self) -> None:
         """Let the client hear of the session's notices soon, not only at the end of the statement."""
         if self.receiver is not None:

@@ -82,11 +82,19 @@ async def deallocate(session: Session, node: Node, prepared: Prepared, params: S
     """DEALLOCATE name | ALL."""
     name = node.get("name")
     if name is None:
-        session.prepared.clear()
+        deallocate_all(session)
         return Outcome("DEALLOCATE ALL")
-    find(session, name)
-    del session.prepared[name]
+    if session.client_node is None or not session.client_node.forget(name):
+        find(session, name)
+    session.prepared.pop(name, None)
     return Outcome("DEALLOCATE")
+
+
+def deallocate_all(session: Session) -> None:
+    """Forget all prepared statements."""
+    session.prepared.clear()
+    if session.client_node is not None:
+        session.client_node.forget(None)
 
 
 # ---------------------------------------------------------------- cursors

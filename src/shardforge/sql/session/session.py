@@ -25,6 +25,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session import (
@@ -41,6 +42,7 @@ from shardforge.sql.session import (
 from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.catalog_functions import CatalogFunctions
 from shardforge.sql.session.channels import SessionChannels
+from shardforge.sql.session.client_node import ClientNode
 from shardforge.sql.session.cursors import Cursor, cursor_over, returned, settle, unsettled
 from shardforge.sql.session.ddl_context import SessionDdl
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
@@ -52,9 +54,9 @@ from shardforge.sql.session.past import Past
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.savepoint import Savepoints
 from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.sql.session.statements import prepare_statement
 from shardforge.sql.session.table_use import locked
-from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.turns import paced
 from shardforge.txn.coordinator import Coordinator, Transaction
 
@@ -88,7 +90,9 @@ class Session:
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.told_lost = False
-        self.sequences = SequenceState(self.settings)
+        self.client_node: ClientNode | None = None
+        self.draws = Draws()
+        self.sequences = SequenceState(self.settings, self.draws)
         self.savepoints = Savepoints(self)
         self.lock_owner = LockOwner(self.process_id)
         """The transaction's table locks."""
@@ -145,6 +149,7 @@ class Session:
                 session=self,
                 clock=self.instance.clock,
                 random=self.instance.random,
+                draws=self.draws,
             )
             context = self._context = ExecContext(
                 session=self,
@@ -318,7 +323,7 @@ class Session:
     def begin_block(self) -> None:
         """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
         if self._transaction is None:
-            self.transaction_us = self.statement_us
+            self.transaction_us = self.draws.began_us or self.statement_us
         self.status = "T"
 
     async def commit(self) -> bool:
@@ -336,6 +341,8 @@ class Session:
                     await self._ended(committed=False)
                     return True
                 if transaction is not None:
+                    if self.client_node is not None and transaction.has_written:
+                        await self.client_node.permit(transaction)
                     await undecided.decide(self, transaction)
                     if self.overlay is not None:
                         self.instance.publish(self.overlay)
@@ -378,6 +385,8 @@ class Session:
         self.overlay = None
         self.savepoints.clear()
         self._unlock()
+        if self.client_node is not None:
+            self.draws.end_replay()
         if self.channels.changed:
             self.channels.transaction_ended(committed=committed)
         if self.past is not None:
@@ -433,7 +442,7 @@ class Session:
         """Note the statement's start, for now() and for pg_stat_activity."""
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
-            self.transaction_us = self.statement_us
+            self.transaction_us = self.draws.began_us or self.statement_us
         self.query = text
         self.state = "active"
         if self.past is not None:

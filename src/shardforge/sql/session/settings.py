@@ -115,6 +115,10 @@ class Settings:
         """The current value of every parameter."""
         return dict(self._current)
 
+    def pending(self) -> dict[str, tuple[str | None, str | None]]:
+        """What the transaction has set: by name, the value after a rollback and the value after a commit."""
+        return {name: (before, self._session.get(name)) for name, _, before in reversed(self._undo)}
+
     def mirror(self, changed: Mapping[str, str | None]) -> None:
         """Take over what has changed on the node that holds the session; None for a name that is no more."""
         for values in (self._session, self._reset, self._current):

@@ -361,7 +361,7 @@ async def _discard(session: Session, node: Node, prepared: Prepared, params: Seq
         for cursor in session.cursors.values():
             await cursor.close()
         session.cursors.clear()
-        session.prepared.clear()
+        prepared_sql.deallocate_all(session)
         session.settings.reset(SESSION)
         session.settings.reset_all()
         session.channels.unlisten()
