@@ -13,6 +13,8 @@ from shardforge.ids import Timestamp
 from shardforge.node import replica_reads
 from shardforge.node.commit_outcomes import CommitOutcomes
 from shardforge.node.replica_reads import ReplicaReads
+from shardforge.server.pgwire.asides import Asides
+from shardforge.server.pgwire.journal import Journal
 from shardforge.shard.decisions import Decisions
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import simulate
@@ -56,6 +58,21 @@ def test_clients_learn_what_became_of_commits_whose_leader_was_lost() -> None:
     pytest.fail(f"in 40 runs clients heard {told}")
 
 
+def test_transactions_go_on_at_the_next_leader() -> None:
+    replayed, compared = 0, Journal._compared
+
+    def counted(journal: Journal, data: bytes) -> bytes:
+        nonlocal replayed
+        rest = compared(journal, data)
+        replayed += not journal.replaying
+        return rest
+
+    with patch.object(Journal, "_compared", counted):
+        for seed in range(3):
+            assert not simulate(seed, minutes=MINUTES, workload="tickets", faults=("crash",), anywhere=True).violations
+    assert replayed > 3
+
+
 async def _nothing(*_: Any) -> None:
     """Leave it out."""
 
@@ -85,30 +102,42 @@ def _without_own(store: ReplicaStore, timestamp: Timestamp, _own: object) -> Tra
 BEGIN = ReplicaStore.begin
 
 
+def _whatever_comes(journal: Journal, data: bytes) -> bytes:
+    """Take a replay's answers for those that the client has."""
+    return COMPARED(journal, bytes(journal._expected[: len(data)]) + data[len(journal._expected) :])
+
+
+COMPARED = Journal._compared
+
+
+def _told_again(catching_up: Any, index: ReadIndex) -> None:
+    replica_reads._tell(catching_up._waiters, index)
+
+
 MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] = {
     "tables that are not locked": (
-        23,
+        0,
         "ddl",
         (),
         patch.object(TransactionService, "_lock_tables_now", lambda *_: True),
     ),
-    "definitions that are no more": (0, "ddl", (), patch.object(TransactionService, "_is_current", lambda *_: True)),
+    "definitions that are no more": (2, "ddl", (), patch.object(TransactionService, "_is_current", lambda *_: True)),
     "writes that the leader does not hear of": (0, "once", (), patch.object(RemoteSession, "hand_over", _nothing)),
     "a lost answer taken for a commit": (
-        21,
+        2,
         "counter",
         tuple(KINDS),
         patch.object(RemoteTransaction, "commit", _believed),
     ),
     "commits that replicas do not remember": (
-        1,
+        36,
         "counter",
         ("crash",),
         patch.object(Decisions, "note", lambda *_: None),
     ),
     "replicas that are not waited for": (0, "bank", ("weather",), patch.object(ReplicaReads, "_behind", lambda *_: [])),
     "a read index without what clients were told of": (
-        3,
+        2,
         "append",
         ("weather",),
         patch.object(replica_reads, "read_index", _whatever_is_closed),
@@ -119,6 +148,14 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
         ("weather",),
         patch.object(ReplicaStore, "begin", _without_own),
     ),
+    "a read index that is told twice": (
+        1,
+        "counter",
+        ("slow-disk",),
+        patch.object(replica_reads._CatchingUp, "_end", _told_again),
+    ),
+    "a replay that is not compared": (1, "tickets", ("crash",), patch.object(Journal, "_compared", _whatever_comes)),
+    "commits without a permit": (3, "tickets", ("crash",), patch.object(Asides, "permit", _nothing)),
 }
 """By name: the first seed to try, workload, faults, and what is broken."""
 

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.sim.cluster import SimNode
-from shardforge.sim.remote import remote_session
+from shardforge.sim.driver import Driver
 from shardforge.sim.world import World
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
@@ -21,6 +21,8 @@ TIMEOUT_SECONDS = 3.0
 LOOK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
+KEPT = 0.9
+"""How often a connection is used again."""
 
 REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000", "53100", "58030"}
 """What a client may be told of a statement or transaction that had no effect, and that it may try again."""
@@ -56,6 +58,7 @@ class Client:
         """Errors that no client should ever be told."""
         self._world = world
         self._nodes = nodes
+        self._kept: list[tuple[SimNode, Driver]] = []
 
     def rank(self) -> int:
         """The next place in the order of events."""
@@ -74,19 +77,38 @@ class Client:
         return answer
 
     async def _attempt(self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
+        if self._anywhere and not standby and self.random.random() < 0.5:
+            answer = await self._connected(work, seconds)
+            self.answers["remote"] = self.answers.get("remote", 0) + answer.ok
+            return answer
         node = await self._find(standby, seconds)
         if node is None:
             return Answer("refused")
-        others = [other for other in self._nodes if other is not node and other.running] if self._anywhere else []
-        if not others or standby or self.random.random() < 0.5:
-            return await self._outcome(node.begin(_in_session(node.session(), work)), seconds)
-        here = self.random.choice(others)
+        return await self._outcome(node.begin(_in_session(node.session(), work)), seconds)
+
+    async def _connected(self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
+        """Run `work` over a connection to a node that does not lead; over the last one, if that is still good."""
+        await asyncio.sleep(self._world.delay())
+        kept = self._kept.pop() if self._kept else None
+        if kept is None or kept[1].is_closing():
+            others = [node for node in self._nodes if node.running and not node.serves]
+            if not others:
+                return Answer("refused")
+            node = self.random.choice(others)
+            kept = node, node.connect()
+        node, driver = kept
 
         async def run() -> T:
-            return await _in_session(await remote_session(self._world, here, node), work)
+            await self._world.while_paused(node.id)
+            if not driver.idle:
+                await driver.log_in()
+            return await work(cast("Session", driver))  # workloads ask for nothing else
 
-        answer = await self._outcome(here.begin_reading(run()), seconds)
-        self.answers["remote"] = self.answers.get("remote", 0) + answer.ok
+        answer = await self._outcome(asyncio.create_task(run()), seconds)
+        if driver.idle and self.random.random() < KEPT:
+            self._kept.append(kept)
+        else:
+            driver.close()
         return answer
 
     async def ask(self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:

@@ -20,10 +20,13 @@ from shardforge.node.controller import ClusterController
 from shardforge.node.peering import Peering
 from shardforge.node.serving import Serving
 from shardforge.node.supervisor import Founders
+from shardforge.server.sessions import Sessions
 from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
+from shardforge.sim.cables import Port
+from shardforge.sim.driver import Driver
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
 from shardforge.sim.world import SimBlocking, SimClock, World
@@ -104,7 +107,6 @@ class SimNode:
         self.id = NodeId(number)
         self.host: Host | None = None
         self.serving: Serving | None = None
-        self.sessions = SimSessions()
         self.failures: list[str] = []
         """Replicas that stopped, and why."""
         self._world = world
@@ -126,6 +128,15 @@ class SimNode:
         self.clock = SimClock(world, self.id, rate, offset_us)
         self._network: SimNetwork | None = None
         self._peering: Peering | None = None
+        self._starts = 0
+        self.sessions = self._new_sessions()
+
+    def _new_sessions(self) -> SimSessions:
+        connected = Sessions(self._config, Telemetry(), self.clock)
+        randomness = random.Random(f"node {self.id} at {self._starts}")
+        connected.remote = remote_instance(self._config, self.clock, Telemetry(), randomness)
+        connected.other_leading_node = lambda: None if self.believed == self.id else self.believed
+        return SimSessions(connected)
 
     # ---- what clients see ------------------------------------------------------------------------
 
@@ -161,12 +172,9 @@ class SimNode:
         assert instance is not None, "only a node with an instance has sessions"
         return Session(instance, user="shardforge", database="shardforge")
 
-    def remote_instance(self) -> Instance:
-        """What sessions run on here that another node holds."""
-        if self.sessions.remote is None:
-            randomness = random.Random(self._world.random.getrandbits(64))
-            self.sessions.remote = remote_instance(self._config, self.clock, Telemetry(), randomness)
-        return self.sessions.remote
+    def connect(self) -> Driver:
+        """A new connection of a client, to a node that runs."""
+        return Driver(self._world.ports[self.id].accept(None, None), self._world.random)
 
     def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a client's work on this node; it is cancelled when the node ceases to serve, or to live."""
@@ -192,7 +200,10 @@ class SimNode:
     def start(self) -> None:
         """Start over the files that there are."""
         world = self._world
-        self.sessions.remote = None
+        self._starts += 1
+        self.sessions = self._new_sessions()
+        connected = self.sessions.connected
+        Port(world, self.id, connected)
         self._network = network = SimNetwork(world, self.id)
         for node, address in self._everyone.items():
             network.set_address(node, address)
@@ -241,6 +252,8 @@ class SimNode:
             Founders(self._everyone, self._observers),
             self.clock.wall_us(),
         )
+        connected.replicas, connected.outcomes = self.serving.replica_reads, self.serving.commit_outcomes
+        host.listen(lambda _replica: connected.look_again())
         host.start()
         self.serving.start()
 
@@ -272,6 +285,8 @@ class SimNode:
         self._network.close()
         host.kill()
         self.host = self.serving = None
+        self.sessions.connected.instance = None
+        await self._world.ports[self.id].close()
         await self.sessions.end()
         await serving.stop()
         for shard, (made, forked) in self._forked.items():  # also one that had no replica yet

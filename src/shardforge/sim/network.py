@@ -39,10 +39,10 @@ class SimNetwork:
             for other in self._world.networks.values():
                 asyncio.get_running_loop().call_later(self._world.delay(), other._broken, self._node)
         answering, self._answering = self._answering, {}
-        for answer, asker, settle in answering.values():
+        for answer, asker, told in answering.values():
             answer.cancel()
             lost = NetworkError(f"the connection to node {self._node} was lost", "08006")
-            asyncio.get_running_loop().call_later(self._world.delay(), self._hand_over, asker, partial(settle, lost))
+            asyncio.get_running_loop().call_later(self._world.delay(), self._hand_over, asker, partial(told, lost))
 
     @property
     def _closed(self) -> bool:
@@ -125,7 +125,7 @@ class SimNetwork:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[bytes] = loop.create_future()
-        late = loop.call_later(seconds, _settle, answer, NetworkError(f"node {node} does not answer", "08006"))
+        late = loop.call_later(seconds, settle, answer, NetworkError(f"node {node} does not answer", "08006"))
         answer.add_done_callback(lambda _: late.cancel())
         loop.call_later(self._world.delay(), self._ask, node, method, body, answer)
         return answer
@@ -133,10 +133,10 @@ class SimNetwork:
     def _ask(self, node: NodeId, method: str, body: bytes, answer: asyncio.Future[bytes]) -> None:
         to = None if self._closed else self._reached(node)
         if to is not None:
-            to._when_awake(partial(to._answer, self, method, body, partial(_settle, answer)))
+            to._when_awake(partial(to._answer, self, method, body, partial(settle, answer)))
 
-    def _answer(self, asker: SimNetwork, method: str, body: bytes, settle: Settle) -> None:
-        tell = partial(self._tell, asker, settle)
+    def _answer(self, asker: SimNetwork, method: str, body: bytes, told: Settle) -> None:
+        tell = partial(self._tell, asker, told)
         handler = self._handlers.get(method)
         if handler is None:
             tell(NetworkError(f'node {self._node} does not answer "{method}"', "08P01"))
@@ -151,7 +151,7 @@ class SimNetwork:
             return
         self._calls = number = self._calls + 1
         coming = asyncio.ensure_future(answer)
-        self._answering[number] = coming, asker, settle
+        self._answering[number] = coming, asker, told
         coming.add_done_callback(partial(self._answered, number, tell))
 
     def _answered(self, number: int, tell: Settle, answer: asyncio.Future[bytes]) -> None:
@@ -162,26 +162,27 @@ class SimNetwork:
         else:
             tell(answer.exception() or answer.result())
 
-    def _tell(self, asker: SimNetwork, settle: Settle, outcome: bytes | BaseException) -> None:
+    def _tell(self, asker: SimNetwork, told: Settle, outcome: bytes | BaseException) -> None:
         if isinstance(outcome, BaseException) and not isinstance(outcome, DatabaseError):
             log.error("answering a call of node %d ended on an internal error", asker._node, exc_info=outcome)
             outcome = DatabaseError("internal error", "XX000")
-        asyncio.get_running_loop().call_later(self._world.delay(), self._say, asker, partial(settle, outcome))
+        asyncio.get_running_loop().call_later(self._world.delay(), self._say, asker, partial(told, outcome))
 
-    def _say(self, asker: SimNetwork, settle: Callable[[], None]) -> None:
+    def _say(self, asker: SimNetwork, told: Callable[[], None]) -> None:
         if not self._closed:
-            self._hand_over(asker, settle)
+            self._hand_over(asker, told)
 
-    def _hand_over(self, asker: SimNetwork, settle: Callable[[], None]) -> None:
+    def _hand_over(self, asker: SimNetwork, told: Callable[[], None]) -> None:
         if self._reached(asker._node) is asker:
-            asker._when_awake(settle)
+            asker._when_awake(told)
 
 
 Settle = Callable[["bytes | BaseException"], None]
 """Gives a caller what became of its call."""
 
 
-def _settle(answer: asyncio.Future[bytes], outcome: bytes | BaseException) -> None:
+def settle(answer: asyncio.Future[bytes], outcome: bytes | BaseException) -> None:
+    """Give a caller what became of its call, unless it has given up."""
     if answer.done():
         return
     if isinstance(outcome, bytes):

@@ -1,6 +1,6 @@
-"""The sessions of a simulated node: what the PostgreSQL server is to a real one, without sockets.
+"""The sessions of a simulated node: those of real connections (`cables`), and those that workloads use directly.
 
-A session that ends is cancelled, whatever it was doing: its client is told nothing.
+One of the latter that ends is cancelled, whatever it was doing: its client is told nothing.
 """
 
 from __future__ import annotations
@@ -10,21 +10,26 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from shardforge.errors import TransactionError
+from shardforge.server.sessions import Sessions
 from shardforge.sql.session.instance import Instance
 
 T = TypeVar("T")
 
 
 class SimSessions:
-    """One node's, over all its lives."""
+    """Those of one node, from its start to its crash."""
 
-    def __init__(self) -> None:
-        self.instance: Instance | None = None
-        """What those of the serving term belong to, while there is one."""
-        self.remote: Instance | None = None
+    def __init__(self, connected: Sessions) -> None:
+        self.connected = connected
+        self.remote = connected.remote
         """What those run on whose leader is another node."""
         self._clients: set[asyncio.Task[Any]] = set()
         self._readers: set[asyncio.Task[Any]] = set()
+
+    @property
+    def instance(self) -> Instance | None:
+        """What those of the serving term belong to, while there is one."""
+        return self.connected.instance
 
     def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Work that ends with the serving term."""
@@ -36,11 +41,11 @@ class SimSessions:
 
     def serve(self, instance: Instance) -> None:
         """Let sessions of a serving term begin."""
-        self.instance = instance
+        self.connected.serve(instance)
 
-    async def end_term(self, _reason: TransactionError, patience: float = 0.0) -> None:
+    async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
         """End the sessions of the serving term."""
-        self.instance = None
+        await self.connected.end_term(reason, patience)
         await _cancelled(self._clients)
 
     async def end_sessions(self, _instance: Instance, _reason: TransactionError) -> None:
@@ -49,7 +54,6 @@ class SimSessions:
 
     async def end(self) -> None:
         """End all: the node is gone."""
-        self.instance = None
         await _cancelled(self._clients)
         await _cancelled(self._readers)
 

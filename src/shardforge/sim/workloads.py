@@ -23,6 +23,7 @@ from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.followed import Followed
 from shardforge.sim.loads import Loads
 from shardforge.sim.queue import Queue
+from shardforge.sim.tickets import Tickets
 from shardforge.sql.session.session import Session
 
 KEYS = 4
@@ -434,6 +435,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "backup": BackedUp,
     "queue": Queue,
     "loads": Loads,
+    "tickets": Tickets,
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")

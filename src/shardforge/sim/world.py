@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 from shardforge.ids import NodeId
 
 if TYPE_CHECKING:
+    from shardforge.sim.cables import Port
     from shardforge.sim.network import SimNetwork
 
 T = TypeVar("T")
@@ -47,6 +48,7 @@ class World:
         self.random = random.Random(seed)
         self.weather = Weather()
         self.networks: dict[NodeId, SimNetwork] = {}
+        self.ports: dict[NodeId, Port] = {}
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """(from, to): what is lost on its way."""
         self.slow: set[NodeId] = set()

@@ -1,0 +1,140 @@
+"""A driver for simulated clients: PostgreSQL's protocol to the real connection of a node, without a socket."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from random import Random
+from typing import Any, Final
+
+from shardforge.errors import DatabaseError, NetworkError, QueryError
+from shardforge.server.pgwire import frontend
+from shardforge.server.pgwire.backend import message
+from shardforge.server.pgwire.connection import Connection
+from shardforge.sql.session.outcome import Row
+from shardforge.sql.types import oids
+
+_START: Final = b"\0\3\0\0user\0shardforge\0\0"
+_READERS: Final[dict[int, Callable[[str], Any]]] = {
+    oids.INT4: int,
+    oids.INT8: int,
+    oids.NUMERIC: Decimal,
+    oids.BOOL: "t".__eq__,
+}
+_FIELD: Final = struct.Struct("!IHIhih")
+"""Of a column in a RowDescription, behind its name; the third is the type."""
+
+
+class Driver(asyncio.Transport):
+    """One client's connection. Workloads use it as they use a session."""
+
+    def __init__(self, connection: Connection, chance: Random) -> None:
+        super().__init__({"peername": ("127.0.0.1", 0)})
+        self._connection = connection
+        self._chance = chance
+        self._received = asyncio.StreamReader()
+        self._closing = False
+        self._names: dict[str, bytes] = {}
+        """Of the statements that are prepared, by their texts."""
+        self._prepared = 0
+        self.idle = False
+        """Whether everything is answered, and no transaction is open."""
+        connection.connection_made(self)
+
+    async def log_in(self) -> None:
+        """Raises DatabaseError."""
+        try:
+            await self._answer((len(_START) + 4).to_bytes(4, "big") + _START)
+        except NetworkError as error:
+            raise DatabaseError(error.message, "57P03") from error
+
+    async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
+        """The rows and the tag of one statement, by the simple protocol or the extended one."""
+        if not params and self._chance.random() < 0.5:
+            return await self._answer(message(b"Q", text.encode() + b"\0"))
+        name, messages = self._names.get(text), []
+        if name is None:
+            self._prepared += 1
+            name = self._chance.choice([b"", b"s%d" % self._prepared])
+            messages.append(message(b"P", frontend.parse_body(name.decode(), text, ())))
+        values = [str(value).encode() for value in params]
+        packed = b"".join(len(value).to_bytes(4, "big") + value for value in values)
+        messages.append(message(b"B", b"\0" + name + b"\0\0\0" + len(values).to_bytes(2, "big") + packed + bytes(2)))
+        messages += [message(b"D", b"P\0"), message(b"E", bytes(5)), message(b"S", b"")]
+        found = await self._answer(b"".join(messages))
+        if name:
+            self._names[text] = name
+        return found
+
+    async def _answer(self, asked: bytes) -> tuple[list[Row], str]:
+        self.idle = False
+        if not self._closing:
+            self._connection.data_received(asked)
+        readers: list[Callable[[str], Any]] = []
+        rows: list[Row] = []
+        tag, failure = "", None
+        while (found := await self._next())[0] != b"Z":
+            kind, body = found
+            if kind == b"T":
+                readers = _readers(body)
+            elif kind == b"D":
+                rows.append(_row(body, readers))
+            elif kind == b"C":
+                tag = body[:-1].decode()
+            elif kind == b"E":
+                failure = _error(body)
+        self.idle = found[1] == b"I"
+        if failure is not None:
+            raise failure
+        return rows, tag
+
+    async def _next(self) -> tuple[bytes, bytes]:
+        try:
+            head = await self._received.readexactly(5)
+            return head[:1], await self._received.readexactly(int.from_bytes(head[1:], "big") - 4)
+        except asyncio.IncompleteReadError:
+            raise NetworkError("the connection was lost", "08006") from None
+
+    # ---- the node's side -------------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """The node answers."""
+        self._received.feed_data(bytes(data))
+
+    def is_closing(self) -> bool:
+        """Whether the connection has ended."""
+        return self._closing
+
+    def close(self) -> None:
+        """End the connection, from either side."""
+        if not self._closing:
+            self._closing = True
+            self._received.feed_eof()
+            asyncio.get_running_loop().call_soon(self._connection.connection_lost, None)
+
+    abort = close
+
+
+def _readers(description: bytes) -> list[Callable[[str], Any]]:
+    readers, at = [], 2
+    while at < len(description):
+        at = description.index(b"\0", at) + 1
+        readers.append(_READERS.get(_FIELD.unpack_from(description, at)[2], str))
+        at += _FIELD.size
+    return readers
+
+
+def _row(body: bytes, readers: Sequence[Callable[[str], Any]]) -> Row:
+    values, at = [], 2
+    for read in readers:
+        length = int.from_bytes(body[at : at + 4], "big", signed=True)
+        at += 4 + max(length, 0)
+        values.append(None if length < 0 else read(body[at - length : at].decode()))
+    return tuple(values)
+
+
+def _error(body: bytes) -> DatabaseError:
+    fields = {part[:1]: part[1:].decode() for part in body.split(b"\0")}
+    return QueryError(fields[b"M"], fields[b"C"])

@@ -1,0 +1,79 @@
+"""Numbered tickets, sold by clients that think between their statements: so leaders are lost amid transactions."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from shardforge.sim.clients import Client, rows_of
+from shardforge.sql.session.session import Session
+
+DESKS = 2
+THINKING_SECONDS = 0.08
+
+
+@dataclass(slots=True)
+class Sale:
+    """One ticket, as its client knows it."""
+
+    id: int = 0
+    """From a sequence; 0: the client has not been told."""
+    outcome: str = "unknown"
+
+
+class Tickets:
+    """A desk counts what it sells. The client reads the count, adds one itself, and is told the ticket's id."""
+
+    def __init__(self) -> None:
+        self.sales: list[Sale] = []
+
+    async def prepare(self, session: Session) -> None:
+        """Desks that have sold nothing."""
+        await session.execute("CREATE TABLE IF NOT EXISTS desks (id int PRIMARY KEY, sold int)")
+        await session.execute("CREATE TABLE IF NOT EXISTS tickets (id serial PRIMARY KEY, sale int, desk int)")
+        await session.execute(
+            f"INSERT INTO desks SELECT n, 0 FROM generate_series(1, {DESKS}) n ON CONFLICT DO NOTHING"
+        )
+
+    async def step(self, client: Client) -> None:
+        """One sale: in a block, or by one statement that runs at the leader."""
+        number, desk = len(self.sales), client.random.randint(1, DESKS)
+        sale = Sale()
+        self.sales.append(sale)
+        if client.random.random() < 0.5:
+            pause = client.random.uniform(0, THINKING_SECONDS)
+            answer = await client.attempt(lambda session: _in_a_block(session, number, desk, pause))
+        else:
+            answer = await client.attempt(lambda session: _at_once(session, number, desk))
+        sale.id, sale.outcome = answer.value or 0, answer.outcome
+
+    async def judge(self, session: Session) -> list[str]:
+        """Each sale has happened once or not at all, as its client was told, and each desk has counted it."""
+        tickets = await rows_of(session, "SELECT id, sale, desk FROM tickets")
+        wrong = []
+        for desk, sold in await rows_of(session, "SELECT id, sold FROM desks"):
+            if sold != (there := sum(ticket[2] == desk for ticket in tickets)):
+                wrong.append(f"desk {desk} has counted {sold} of {there} tickets")
+        for number, sale in enumerate(self.sales):
+            ids = [ticket[0] for ticket in tickets if ticket[1] == number]
+            if ids != {"ok": [sale.id], "refused": []}.get(sale.outcome, ids[:1]):
+                wrong.append(f"sale {number} has the tickets {ids}, and its client knows {sale}")
+        return wrong
+
+
+async def _in_a_block(session: Session, number: int, desk: int, pause: float) -> int:
+    await session.execute("BEGIN")
+    [(ticket,)] = await rows_of(session, "INSERT INTO tickets (sale, desk) VALUES ($1, $2) RETURNING id", number, desk)
+    await asyncio.sleep(pause)
+    [(sold,)] = await rows_of(session, "SELECT sold FROM desks WHERE id = $1 FOR UPDATE", desk)
+    await asyncio.sleep(pause)
+    await session.execute("UPDATE desks SET sold = $1 WHERE id = $2", (sold + 1, desk))
+    await session.execute("COMMIT")
+    return int(ticket)
+
+
+async def _at_once(session: Session, number: int, desk: int) -> int:
+    counted = f"WITH counted AS (UPDATE desks SET sold = sold + 1 WHERE id = {desk} RETURNING id)"
+    sql = f"{counted} INSERT INTO tickets (sale, desk) SELECT {number}, id FROM counted RETURNING id"
+    [(ticket,)] = await rows_of(session, sql)
+    return int(ticket)
