@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Callable
+from random import Random
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
@@ -425,5 +426,5 @@ def setseed(context: EvalContext, seed: float) -> str:
     """Make what follows from random() repeatable, in our own generator's sequence."""
     if not -1 <= seed <= 1:
         raise QueryError(f"setseed parameter {seed:g} is out of allowed range [-1,1]", "22023")
-    context.random.seed(seed)
+    context.random = Random(seed)  # the one that it had is the node's, and other sessions use it too
     return ""

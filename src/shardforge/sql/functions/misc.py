@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,uuid,format_type,ruleu
 from __future__ import annotations
 
 import re
+import uuid
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Final
@@ -83,10 +84,7 @@ def gen_random_uuid(context: EvalContext) -> bytes:
     known = context.draws.again(UUIDS)
     if isinstance(known, bytes):
         return known
-    bits = context.random.getrandbits(128)
-    bits = bits & ~(0xF << 76) | 4 << 76
-    bits = bits & ~(0x3 << 62) | 2 << 62
-    made = bits.to_bytes(16, "big")
+    made = uuid.uuid4().bytes  # from the system: applications use these as secrets
     context.draws.record(UUIDS, made)
     return made
 
