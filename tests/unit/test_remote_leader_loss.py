@@ -350,6 +350,24 @@ async def test_what_a_transaction_has_set_ends_with_it(end: str, replayed: bool)
         assert found == ("shardforge", "within" if kept else "before")
 
 
+async def test_a_client_with_a_password_goes_on_where_its_node_is_not_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with pair() as both:
+        owner = await both.connect_to_leader()
+        await owner.execute("CREATE ROLE ada LOGIN PASSWORD 'first'")
+        monkeypatch.setattr("shardforge.server.peer.origin.trusted", lambda _: False)
+        monkeypatch.setattr("shardforge.server.pgwire.startup.needs_password", lambda *_: True)
+        with pytest.raises(asyncpg.InvalidPasswordError):
+            await both.connect(user="ada", password="wrong")
+        client = await both.connect(user="ada", password="first")
+        for _ in range(2):
+            await both.lose_leader()
+            assert await client.fetchval("SELECT current_user") == "ada"
+        await owner.execute("ALTER ROLE ada PASSWORD 'second'")
+        await both.lose_leader()
+        with pytest.raises(asyncpg.ConnectionDoesNotExistError):
+            await client.fetchval("SELECT current_user")
+
+
 async def test_statements_stay_prepared_wherever_they_were() -> None:
     async with pair() as both, await Wire.connect(both) as client:
         await client.ask(parse("SELECT 1", "here"), SYNC)

@@ -19,7 +19,7 @@ from shardforge.ports import Clock
 from shardforge.server.statement_log import StatementLog
 from shardforge.server.steps import Steps
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import Verifier, unknown_key, unknown_verifier
+from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.remote.replicas import Outcomes, Replicas
@@ -121,7 +121,7 @@ class Sessions:
         self.clients: dict[Session, Client] = {}
         self.serving_seconds = SERVING_SECONDS
         self._waiting: list[asyncio.Future[None]] = []
-        self._unknown_key = b""
+        self._login_key = b""
 
     # ---- who serves ------------------------------------------------------------------------------
 
@@ -259,11 +259,11 @@ class Sessions:
             **(_STANDBY if instance.reads_past else {}),
         }
 
-    async def unknown_verifier(self, instance: Instance, user: str) -> Verifier:
-        """What a client is shown in place of the password's verifier of a role that has none."""
-        if not self._unknown_key:
-            self._unknown_key = await unknown_key(instance.store.coordinator, writes=not instance.reads_past)
-        return unknown_verifier(user, self._unknown_key)
+    async def login_key(self, instance: Instance) -> bytes:
+        """The cluster's key for what clients are shown of passwords."""
+        if not self._login_key:
+            self._login_key = await login_key(instance.store.coordinator, writes=not instance.reads_past)
+        return self._login_key
 
     # ---- ending ----------------------------------------------------------------------------------
 

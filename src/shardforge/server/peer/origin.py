@@ -30,6 +30,8 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     """Whether the client has proved who it is, to an earlier leader."""
     replays: bool = False
     """Whether that node replays the session's transaction when the leader is lost, and gives permits for commits."""
+    ticket: bytes = b""
+    """From the leader that the client has proved its password to. It counts where `proven` is not believed."""
 
 
 GRPC = b"PRI"

@@ -27,6 +27,8 @@ IGNORED: Final = ord("i")
 """From the leader: a Sync or a Query gets no ReadyForQuery."""
 FORGOTTEN: Final = ord("u")
 """From the leader: the statement of that name is deallocated; without a name, all are."""
+TICKET: Final = ord("p")
+"""From the leader, at the beginning: what spares the client its password at the next leader."""
 NAMES: Final = ord("n")
 """To the leader: the statements that the client has prepared, each name followed by a zero."""
 
@@ -62,6 +64,11 @@ class Asides:
         """Tell that a message gets no ReadyForQuery."""
         if self._replays:
             self._say(IGNORED, b"")
+
+    def ticket(self, ticket: bytes) -> None:
+        """Give the other node the client's ticket, if there is one."""
+        if self._replays and ticket:
+            self._say(TICKET, ticket)
 
     def take_names(self, body: bytes) -> None:
         """The other node tells which statements the client has."""

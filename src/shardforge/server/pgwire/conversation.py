@@ -74,6 +74,7 @@ class Conversation:
         if origin is not None and origin.runs_statements and node is not None:
             self._service = TransactionService(self.session, node, connection.abort, self._step_ended)
             self._asides = Asides(self.session, self._service, self.output, replays=origin.replays)
+            self._asides.ticket(greeting.ticket)
             connection.sessions.steps.add(node, self.session.process_id, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)

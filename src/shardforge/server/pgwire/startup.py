@@ -5,6 +5,7 @@ Source: PostgreSQL 15, chapters 55.2.1, 55.2.7 (cancel) and 55.2.10 (SSL).
 
 from __future__ import annotations
 
+import hmac
 import secrets
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -18,7 +19,8 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.attachment import Attachment
 from shardforge.server.pgwire.scram import ScramExchange
 from shardforge.server.pgwire.upstream import Upstream
-from shardforge.sql.catalog.passwords import usable_verifier
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.passwords import login_ticket, unknown_verifier, usable_verifier
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance
 from shardforge.sql.session.session import Session
 
@@ -52,6 +54,8 @@ class Greeting:
     """The way to the leader, where that is another node."""
     estate: Estate | None = None
     """What the session goes on with that the client had here before, if it had one."""
+    ticket: bytes = b""
+    """What shows the next leader that the client has proved its password, if it had to."""
 
 
 async def greet(connection: Connection) -> Greeting | None:
@@ -122,10 +126,9 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str],
     catalog = instance.catalog
     role = catalog.role_named(user)
     proven = connection.origin is not None and connection.origin.proven
+    ticket = b""
     if not proven and needs_password(sessions.config.security, connection.judged_host):
-        verifier = usable_verifier(role, instance.clock.wall_us())
-        unknown = await sessions.unknown_verifier(instance, user)
-        await _authenticate(connection, ScramExchange(user, verifier, unknown, connection.tls_binding))
+        ticket = await _prove(connection, instance, user, role)
     if instance not in sessions.instances:
         why = "this node does not hold all shards any more" if follower is not None else "another node leads now"
         raise TransactionError(why, "57P01", hint="Connect again.")
@@ -135,7 +138,18 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str],
     session = sessions.begin(instance, role, user, database, host, given, secret)
     connection.start_queries()
     sessions.telemetry.connections_total += 1
-    return Greeting(user, database, host, session)
+    return Greeting(user, database, host, session, ticket=ticket)
+
+
+async def _prove(connection: Connection, instance: Instance, user: str, role: Role | None) -> bytes:
+    """Have the client prove its password, unless it has a ticket. Returns its ticket; raises DatabaseError."""
+    key = await connection.sessions.login_key(instance)
+    verifier = usable_verifier(role, instance.clock.wall_us())
+    ticket = b"" if role is None or verifier is None else login_ticket(role, connection.address[0], key)
+    if not (ticket and connection.origin is not None and hmac.compare_digest(connection.origin.ticket, ticket)):
+        exchange = ScramExchange(user, verifier, unknown_verifier(user, key), connection.tls_binding)
+        await _authenticate(connection, exchange)
+    return ticket
 
 
 async def _log_in_there(
@@ -155,7 +169,7 @@ async def _log_in_there(
         session = await remote.begin(connection.sessions, upstream, news, origin.host)
     connection.sessions.telemetry.connections_total += 1
     attachment = Attachment(forwarding, origin, upstream)
-    return Greeting(news.user, news.database, origin.host, session, origin, attachment)
+    return Greeting(news.user, news.database, origin.host, session, origin, attachment, ticket=upstream.ticket)
 
 
 def _origin(connection: Connection, body: bytes) -> Origin:

@@ -76,7 +76,7 @@ async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -
     forwarding, origin = connection.forwarding, before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
-    upstream, news = await log_in(forwarding, origin)
+    upstream, news = await log_in(forwarding, msgspec.structs.replace(origin, ticket=before.ticket))
     ended = before.session
     # The client cancels its statements by the number and the key that it was given first.
     known = msgspec.structs.replace(news, process_id=ended.process_id, secret=ended.secret)
@@ -88,4 +88,4 @@ async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -
         session.status = estate.status
         await undone_by(session.resume(news, estate.draws, estate.began_us), session.close)
     attachment = Attachment(forwarding, origin, upstream)
-    return Greeting(before.user, before.database, before.host, session, origin, attachment, estate)
+    return Greeting(before.user, before.database, before.host, session, origin, attachment, estate, before.ticket)

@@ -15,7 +15,7 @@ from typing import Final, Protocol, cast
 
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import backend
-from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT
+from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP
 from shardforge.sql.remote.messages import News, Permit, decode_news, decode_permit, unpack_answer
 from shardforge.sql.remote.transaction import LeaderLostError
@@ -35,7 +35,7 @@ _UNANSWERED, _ENDED = "08006", "57P01"
 """What a call that nobody answers ends with, and one of a session that has ended."""
 _COMPLETED: Final = b"123"
 """ParseComplete, BindComplete, CloseComplete."""
-_READ_HERE: Final = frozenset((NEWS, PERMIT, IGNORED, FORGOTTEN, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
+_READ_HERE: Final = frozenset((NEWS, TICKET, PERMIT, IGNORED, FORGOTTEN, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
 _SILENT: Final = (0, 12)
 """Authentication messages that want no answer: it is over, or nearly."""
 
@@ -98,6 +98,7 @@ class Upstream(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.news: News | None = None
         """The first; what comes later is told to the hearer."""
+        self.ticket = b""
         self.hearer: Hearer | None = None
         self.lost = False
         self.said_why = False
@@ -208,6 +209,9 @@ class Upstream(asyncio.Protocol):
     def _take_greeting(self, kind: int, message: bytes) -> None:
         if kind == NEWS:
             self.news = self.news or decode_news(message[_HEADER:])
+            return
+        if kind == TICKET:
+            self.ticket = message[_HEADER:]
             return
         self._to_client(message)
         if kind == _READY:

@@ -110,7 +110,7 @@ def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
     return None if end is not None and end < wall_us - UNIX_EPOCH_TO_2000_US else parse_verifier(role.verifier)
 
 
-# ---- names that nobody has -----------------------------------------------------------------------------
+# ---- what rests on the cluster's key -------------------------------------------------------------------
 
 
 def unknown_verifier(user: str, key: bytes) -> Verifier:
@@ -118,8 +118,14 @@ def unknown_verifier(user: str, key: bytes) -> Verifier:
     return Verifier(ITERATIONS, hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES], b"", b"")
 
 
-async def unknown_key(coordinator: Coordinator, *, writes: bool) -> bytes:
-    """The cluster's key for `unknown_verifier`, made when it is first asked for, unless this node only reads."""
+def login_ticket(role: Role, host: str, key: bytes) -> bytes:
+    """What shows the next leader that a client has proved the role's present password."""
+    # No name has a zero byte, so nobody is shown a part of a ticket as a salt.
+    return hmac.digest(key, f"{role.name}\0{host}\0{role.verifier}".encode(), "sha256")
+
+
+async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
+    """The key for `unknown_verifier` and `login_ticket`: made when it is first needed, unless this node only reads."""
     known = await coordinator.read_latest(codec.LOGIN_KEY)
     if known is not None or not writes:
         return known or secrets.token_bytes(KEY_BYTES)
