@@ -132,6 +132,27 @@ def test_kills_of_the_leading_node_lose_nothing_acknowledged(cluster: ClusterPro
     assert len(pauses) == 3
 
 
+def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_killed(cluster: ClusterProcesses) -> None:
+    with cluster.connect() as connection:
+        connection.execute("CREATE TABLE author (id serial PRIMARY KEY, books int)")
+        connection.execute("CREATE TABLE book (id serial PRIMARY KEY, author int REFERENCES author DEFERRABLE)")
+    leading = cluster.nodes[cluster.serving()]
+    others = [node for node in cluster.nodes.values() if node is not leading]
+    with psycopg.connect(others[0].dsn) as one, psycopg.connect(others[1].dsn) as other:
+        authors = [
+            client.execute("INSERT INTO author (books) VALUES (1) RETURNING id").fetchone() for client in (one, other)
+        ]
+        book = other.execute("INSERT INTO book (author) VALUES (%s) RETURNING id, author", authors[1]).fetchone()
+        leading.kill()
+        one.execute("UPDATE author SET books = 0 WHERE id = %s", authors[0])
+        one.commit()
+        other.commit()
+        assert one.execute("SELECT id, books FROM author").fetchall() == [(*authors[0], 0), (*authors[1], 1)]
+        assert one.execute("SELECT id, author FROM book").fetchall() == [book]
+    leading.start()
+    cluster.settle()
+
+
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, settings={"SHARDFORGE_REPLICATION_FACTOR": "5"})
     try:

@@ -415,7 +415,9 @@ async def test_a_client_alone_cannot_tell_that_leaders_are_lost(seed: int, repli
             if sql == "COMMIT" and isinstance(found, tuple):  # the leader has made it, and has not answered
                 assert found[0] == "40003"
                 found = "COMMIT"
-            assert found == await told(near, sql), sql
+            expected = await told(near, sql)
+            failed_before = isinstance(expected, tuple) and expected[0] == "25P02"
+            assert found == expected or (failed_before and found[0] == "40001"), sql
             losses *= sql not in ("COMMIT", "ROLLBACK")
 
 

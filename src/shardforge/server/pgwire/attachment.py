@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from shardforge.server import remote
 from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire.upstream import Upstream
-from shardforge.server.sessions import SERVING_SECONDS
+from shardforge.server.sessions import SERVING_SECONDS, Sessions
 from shardforge.sql.remote.messages import News
+from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import ended
 
 if TYPE_CHECKING:
@@ -33,7 +35,21 @@ class Attachment:
         self._forwarding.cancel_there(self._origin, news.process_id, news.secret)
 
 
-async def log_in(forwarding: Forwarding, origin: Origin) -> tuple[Upstream, News]:
+async def session_anew(
+    sessions: Sessions, forwarding: Forwarding, origin: Origin, process_id: int, secret: bytes
+) -> tuple[RemoteSession, Attachment]:
+    """A session at the present leader for a client whose last one is lost. Raises DatabaseError.
+
+    The client cancels its statements by the `process_id` and the `secret` that it was given first.
+    """
+    upstream, news = await _log_in(forwarding, origin)
+    known = msgspec.structs.replace(news, process_id=process_id, secret=secret)
+    with upstream.closed_on_error():
+        session = await remote.begin(sessions, upstream, known, origin.host)
+    return session, Attachment(forwarding, origin, upstream)
+
+
+async def _log_in(forwarding: Forwarding, origin: Origin) -> tuple[Upstream, News]:
     """Log a client that has proved who it is in at the present leader.
 
     Raises DatabaseError when nobody leads for a while, or asks for a password.

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import hmac
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from shardforge.errors import NetworkError, TransactionError
 from shardforge.server import remote
@@ -16,11 +19,12 @@ from shardforge.server.authentication import needs_password
 from shardforge.server.follower import follower_of
 from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.attachment import Attachment
+from shardforge.server.pgwire.attachment import Attachment, session_anew
 from shardforge.server.pgwire.scram import ScramExchange
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import login_ticket, unknown_verifier, usable_verifier
+from shardforge.sql.remote.transaction import LeaderLostError
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance
 from shardforge.sql.session.session import Session
 
@@ -165,11 +169,20 @@ async def _log_in_there(
         if news is None:  # a leader of an earlier version
             connection.join(forwarding.joined(upstream))
             return None
-        connection.start_queries()  # the leader has told the client that it is ready, so its first query may come now
+    connection.start_queries()  # the leader has told the client that it is ready, so its first query may come now
+    ticket, attachment = upstream.ticket, Attachment(forwarding, origin, upstream)
+    session = None
+    with suppress(LeaderLostError), upstream.closed_on_error():
         session = await remote.begin(connection.sessions, upstream, news, origin.host)
+    if connection.lost and session is None:
+        raise Closed
+    if session is None:
+        ticketed = msgspec.structs.replace(origin, ticket=ticket)
+        session, attachment = await session_anew(
+            connection.sessions, forwarding, ticketed, news.process_id, news.secret
+        )
     connection.sessions.telemetry.connections_total += 1
-    attachment = Attachment(forwarding, origin, upstream)
-    return Greeting(news.user, news.database, origin.host, session, origin, attachment, ticket=upstream.ticket)
+    return Greeting(news.user, news.database, origin.host, session, origin, attachment, ticket=ticket)
 
 
 def _origin(connection: Connection, body: bytes) -> Origin:

@@ -16,12 +16,13 @@ import msgspec
 
 from shardforge.endings import undone_by
 from shardforge.errors import ConsensusError
-from shardforge.server import remote
-from shardforge.server.pgwire.attachment import Attachment, log_in
+from shardforge.server.pgwire.attachment import session_anew
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.startup import Greeting
+from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.functions.draws import Draw
 from shardforge.sql.remote.service import is_tied
+from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
@@ -76,16 +77,15 @@ async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -
     forwarding, origin = connection.forwarding, before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
-    upstream, news = await log_in(forwarding, msgspec.structs.replace(origin, ticket=before.ticket))
-    ended = before.session
-    # The client cancels its statements by the number and the key that it was given first.
-    known = msgspec.structs.replace(news, process_id=ended.process_id, secret=ended.secret)
-    with upstream.closed_on_error():
-        if not estate.journal.empty and not news.permits:
-            raise ConsensusError("the node that leads now is of an earlier version", "57P01", hint="Connect again.")
-        session = await remote.begin(connection.sessions, upstream, known, before.host)
-        session.settings.resume(estate.settings)
-        session.status = estate.status
-        await undone_by(session.resume(news, estate.draws, estate.began_us), session.close)
-    attachment = Attachment(forwarding, origin, upstream)
+    ended, ticketed = before.session, msgspec.structs.replace(origin, ticket=before.ticket)
+    session, attachment = await session_anew(connection.sessions, forwarding, ticketed, ended.process_id, ended.secret)
+    with attachment.upstream.closed_on_error():
+        await undone_by(_resume(session, attachment.upstream, estate), session.close)
     return Greeting(before.user, before.database, before.host, session, origin, attachment, estate, before.ticket)
+
+
+async def _resume(session: RemoteSession, upstream: Upstream, estate: Estate) -> None:
+    if not estate.journal.empty and not upstream.replays:
+        raise ConsensusError("the node that leads now is of an earlier version", "57P01", hint="Connect again.")
+    session.status = estate.status
+    await session.resume(estate.settings, estate.draws, estate.began_us)

@@ -141,13 +141,14 @@ class RemoteSession(Session):
             return False
         return transaction.isolation is self.settings.isolation_level and transaction.read_only == self.read_only
 
-    async def resume(self, news: News, draws: Sequence[Draw], began_us: int) -> None:
-        """Let a new leader, which has told `news`, know what the session had before. Raises DatabaseError.
+    async def resume(self, values: dict[str, str], draws: Sequence[Draw], began_us: int) -> None:
+        """Go on with the settings that the client had at its last leader. Raises DatabaseError.
 
         `draws` and `began_us` are those of the transaction that is replayed next.
         """
         leader = self._remote.leader
-        settings = {name: value for name, value in self.settings.values().items() if news.settings.get(name) != value}
+        settings = {name: value for name, value in values.items() if self.settings.get(name) != value}
+        self.settings.resume(settings)
         self.draws.recorded += draws
         self.transaction_us = began_us or self.transaction_us
         await leader.ask(encode(Step(Resume(settings, draws, began_us))))
