@@ -71,7 +71,7 @@ async def test_a_transaction_goes_on_at_the_next_leader(where: str) -> None:
 async def test_a_transaction_has_its_locks_again_before_its_client_asks_for_more() -> None:
     async with pair() as both:
         client, other = await ready(both), await both.connect_to_leader()
-        await client.execute("BEGIN")
+        await client.execute("BEGIN; SELECT pg_advisory_xact_lock(7)")
         await client.execute("SELECT v FROM t WHERE id = 1 FOR UPDATE")
         await both.lose_leader()
         instance = both.serving.sessions.instance
@@ -81,6 +81,7 @@ async def test_a_transaction_has_its_locks_again_before_its_client_asks_for_more
         )
         with pytest.raises(asyncpg.LockNotAvailableError):
             await other.execute("SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT")
+        assert not await other.fetchval("SELECT pg_try_advisory_lock(7)")
 
 
 async def test_a_change_that_does_not_show_its_row_follows_what_others_did_meanwhile() -> None:

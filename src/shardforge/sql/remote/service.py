@@ -420,7 +420,7 @@ def is_tied(session: Session) -> bool:
     """Whether the session has what only this leader knows."""
     return bool(
         session.channels.wanted
-        or any(session.advisory.held())
+        or session.advisory.outlast_transaction
         or any(cursor.hold for cursor in session.cursors.values())
         or temporary.schema_of(session)
         or any(prepared.by_sql for prepared in session.prepared.values())

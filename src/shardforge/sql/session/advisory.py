@@ -89,6 +89,11 @@ class SessionLocks:
                 if holds.holds(shared=shared):
                     yield key, shared
 
+    @property
+    def outlast_transaction(self) -> bool:
+        """Whether a lock is held for the session."""
+        return any(any(holds.counts.values()) for holds in self._held.values())
+
     # ---- taking ----------------------------------------------------------------------------------
 
     def try_acquire(self, number: tuple[int, int, int], *, shared: bool, transactional: bool) -> bool:
