@@ -166,7 +166,7 @@ class TransactionService:
     def lock_now(self, step: Step) -> bytes | None:
         """Take a step that begins a statement by locking a row, if it need not wait. None: `take` takes it."""
         request, session = step.request, self._session
-        if not isinstance(request, Lock) or len(request.keys) > 1 or step.writes or not step.flags & FIRST:
+        if not isinstance(request, Lock) or not _is_plain(request) or step.writes or not step.flags & FIRST:
             return None
         if self._scans or session.overlay is not None or session.status == "E" or unsettled(session.cursors):
             return None
@@ -343,7 +343,7 @@ class TransactionService:
         transaction = self._session.transaction()
         if isinstance(request, Lock):
             strength, keys = _STRENGTHS[request.strength], request.keys
-            alone = transaction.lock_now(keys[0], strength) if len(keys) == 1 else None
+            alone = transaction.lock_now(keys[0], strength) if _is_plain(request) else None
             held = [alone] if alone else await transaction.lock(keys, strength, _POLICIES[request.policy])
             return encode([(lock.granted, lock.changed, lock.value) for lock in held])
         if isinstance(request, Read):
@@ -407,6 +407,11 @@ class TransactionService:
             True,
             [_definition(kind, database, found.id, found) for kind, database, found in await catalog.read_all()],
         )
+
+
+def _is_plain(request: Lock) -> bool:
+    """Whether one row is to be locked, as strongly as is asked. A key that is proposed may need a stronger lock."""
+    return len(request.keys) == 1 and _POLICIES[request.policy] is not WaitPolicy.PROPOSE
 
 
 def _is_open(session: Session) -> bool:
