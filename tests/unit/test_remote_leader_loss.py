@@ -275,10 +275,11 @@ async def test_a_transaction_fails_when_its_client_was_told_what_is_no_more(foll
         await lose_leader_for_a_change(both, "UPDATE t SET v = v + 100 WHERE id = 1")
         with pytest.raises(asyncpg.SerializationError):
             await client.execute(following)
-        await both.lose_leader()
-        with pytest.raises(asyncpg.PostgresError):
-            await client.execute("INSERT INTO t VALUES (9, 9)")
-        await client.execute("ROLLBACK")
+        if following != "COMMIT":
+            await both.lose_leader()
+            with pytest.raises(asyncpg.PostgresError):
+                await client.execute("INSERT INTO t VALUES (9, 9)")
+            await client.execute("ROLLBACK")
         assert await values(client) == [110, 20, 30]
 
 

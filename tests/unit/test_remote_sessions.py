@@ -403,6 +403,35 @@ async def test_errors_and_what_follows_them_are_the_same() -> None:
         await client.close()
 
 
+@pytest.mark.parametrize("action", ["NOTHING", "UPDATE SET v = 0"])
+async def test_a_proposed_row_is_locked_as_at_the_leader(action: str) -> None:
+    async with pair() as both:
+        client, other = await ready(both), await both.connect_to_leader()
+        await client.execute("BEGIN")
+        assert await client.execute(f"INSERT INTO t VALUES (4, 40) ON CONFLICT (id) DO {action}") == "INSERT 0 1"
+        await client.execute(f"INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO {action}")
+        await other.execute("SELECT FROM t WHERE id = 1 FOR KEY SHARE NOWAIT")
+        await client.execute("COMMIT")
+        assert await other.fetchval("SELECT v FROM t WHERE id = 4") == 40
+
+
+@pytest.mark.parametrize("commit", ["COMMIT", "END"])
+async def test_a_commit_that_fails_before_it_begins_ends_the_block(commit: str) -> None:
+    async with pair() as both:
+        client, other = await ready(both), await both.connect_to_leader()
+        await client.execute("CREATE TABLE log (line text)")
+        await client.execute("INSERT INTO log VALUES ('first')")
+        for statement in ("BEGIN", "COMMIT", "BEGIN"):  # so COMMIT runs here, and END is passed on
+            await client.execute(statement)
+        await client.execute("INSERT INTO log VALUES ('second')")  # the leader hears of it with the commit
+        await other.execute("ALTER TABLE log ADD level int")
+        with pytest.raises(asyncpg.SerializationError):
+            await client.execute(commit)
+        await client.fetch("SELECT FROM t WHERE id = 1")
+        assert await client.execute("UPDATE t SET v = 0 WHERE id = 1") == "UPDATE 1"
+        assert await other.fetchval("SELECT v FROM t WHERE id = 1") == 0
+
+
 async def test_numbers_follow_the_order_of_insertion() -> None:
     async with pair() as both:
         client, direct = await both.connect(), await both.connect()

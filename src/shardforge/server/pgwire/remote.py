@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 AHEAD_BYTES_MAX: Final = 1 << 16
 """A message that is larger is not looked into before its turn."""
 _ENDING: Final = (SYNC, QUERY, FUNCTION_CALL)
+_COMMITS: Final = re.compile(rb"\s*(commit|end)\s*;?\s*\0", re.IGNORECASE)
 _ROLLS_BACK: Final = re.compile(rb"\s*(rollback|abort)\s*;?\s*\0", re.IGNORECASE)
 
 
@@ -73,6 +74,8 @@ class RemoteConversation(Conversation):
         """The messages that are being answered at once."""
         self._journaled = 0
         """How many of them the journal has."""
+        self._message: frontend.Message = (SYNC, b"")
+        """The one that the flow answers."""
         self._granted: Granted | None = None
         self._bound: bytes | None = None
         """The Bind message of the unnamed portal, if it was bound here and has not run."""
@@ -263,7 +266,15 @@ class RemoteConversation(Conversation):
         return len(messages)
 
     def _taken(self, kind: int, body: bytes) -> None:
-        self._journal.sent((kind, body))
+        self._message = kind, body
+        self._journal.sent(self._message)
+
+    def _says(self, statement: re.Pattern[bytes], kind: int, body: bytes) -> bool:
+        """Whether a message asks for nothing but this statement."""
+        if kind == BIND:
+            kind, body = PARSE, self._journal.statements.get(_statement_of(body), b"\0")
+        text = body.partition(b"\0")[2] if kind == PARSE else body
+        return kind in (PARSE, QUERY) and statement.match(text) is not None
 
     def _ready(self) -> None:
         while self._journaled < len(self._batch):  # the journal has yet to hear of what this answers
@@ -279,6 +290,8 @@ class RemoteConversation(Conversation):
         if isinstance(error, LeaderLostError):
             raise error
         self._journal.error(error.sqlstate)
+        if self.session.status == "T" and self._says(_COMMITS, *self._message):
+            await self.session.rollback()  # a COMMIT ends its block, also where it has failed before it could run
         await super()._failed(error)
 
     def ask_index(self, told: Callable[[], None]) -> None:
@@ -299,7 +312,7 @@ class RemoteConversation(Conversation):
     async def _answer(self, kind: int, body: bytes) -> None:
         if self._lost_before:
             self._lost_before = False
-            if not _rolls_back(kind, body):
+            if not self._says(_ROLLS_BACK, kind, body):
                 await self._settled(kind, _raised(lost_transaction()))
                 return
             await self.session.fail()
@@ -504,17 +517,11 @@ async def _raised(error: DatabaseError) -> None:
     raise error
 
 
-def _rolls_back(kind: int, body: bytes) -> bool:
-    """Whether a message asks for nothing but the end of a lost transaction."""
-    text = body[body.index(b"\0") + 1 :] if kind == PARSE else body
-    return kind in (PARSE, QUERY) and _ROLLS_BACK.match(text) is not None
-
-
 def _statement_of(bind: bytes) -> bytes:
     """The name of the statement that a Bind message names."""
-    return _name(bind[bind.index(b"\0") + 1 :])
+    return _name(bind[bind.find(b"\0") + 1 :])
 
 
 def _name(body: bytes) -> bytes:
     """The first string of a message."""
-    return body[: body.index(b"\0")]
+    return body[: body.find(b"\0")]  # whoever reads a message without its end says so

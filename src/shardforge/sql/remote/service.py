@@ -193,18 +193,24 @@ class TransactionService:
         try:
             try:
                 answer = await self.answer(step)
-            except (asyncio.CancelledError, DatabaseError) as error:
+            except (asyncio.CancelledError, Exception) as error:  # noqa: BLE001 - it is raised again
                 failure = error
             if failure is not None:
-                await self._session.fail()
-                if isinstance(failure, DatabaseError):
-                    lost = failure.sqlstate != "40003" and self.is_for_next_leader(failure, ending=self.over)
-                    raise ended_session() if lost else failure
-                raise ended_session() if self.over else cancelled_step()
+                # The other node takes the block for ended when its commit fails, however early that is.
+                await (self._session.rollback() if isinstance(step.request, Commit) else self._session.fail())
+                raise self._told_of(failure)
         finally:
             self.busy = False
             self._rests()
         return messages.pack_answer(self.news(), answer)
+
+    def _told_of(self, failure: BaseException) -> BaseException:
+        """What the other node is told of a step that has failed."""
+        if isinstance(failure, asyncio.CancelledError):
+            return ended_session() if self.over else cancelled_step()
+        if not isinstance(failure, DatabaseError) or failure.sqlstate == "40003":  # the next leader tells the outcome
+            return failure
+        return ended_session() if self.is_for_next_leader(failure, ending=self.over) else failure
 
     async def answer(self, step: Step) -> bytes:
         """The answer to a step."""
