@@ -23,6 +23,7 @@ from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import RemoteTransaction
 from shardforge.txn.closed import closed_now
+from shardforge.txn.coordinator import Locked, LockStrength, WaitPolicy
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.replica_store import ReplicaStore
 from shardforge.txn.store import Store
@@ -110,6 +111,19 @@ def _whatever_comes(journal: Journal, data: bytes) -> bytes:
 COMPARED = Journal._compared
 
 
+async def _unshared(
+    transaction: RemoteTransaction, keys: Sequence[bytes], strength: LockStrength, policy: WaitPolicy
+) -> list[Locked]:
+    """Read the rows that are to be kept from being deleted, and lock nothing."""
+    if strength is not LockStrength.KEY_SHARE:
+        return await LOCK(transaction, keys, strength, policy)
+    found = zip(keys, await transaction.get_many(keys), strict=True)
+    return [Locked(key, granted=True, value=value, changed=False) for key, value in found]
+
+
+LOCK = RemoteTransaction.lock
+
+
 def _told_again(catching_up: Any, index: ReadIndex) -> None:
     replica_reads._tell(catching_up._waiters, index)
 
@@ -155,6 +169,7 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
         patch.object(replica_reads._CatchingUp, "_end", _told_again),
     ),
     "a replay that is not compared": (1, "tickets", ("crash",), patch.object(Journal, "_compared", _whatever_comes)),
+    "parents that their children do not lock": (0, "families", (), patch.object(RemoteTransaction, "lock", _unshared)),
     "commits without a permit": (3, "tickets", ("crash",), patch.object(Asides, "permit", _nothing)),
 }
 """By name: the first seed to try, workload, faults, and what is broken."""

@@ -15,7 +15,9 @@ def simulate(
     seed: Annotated[int, typer.Option(help="The first seed.")] = 1,
     runs: Annotated[int, typer.Option(min=1, help="How many seeds, one after the other.")] = 1,
     minutes: Annotated[float, typer.Option(min=0.01, help="Virtual minutes of faults a run.")] = 1.0,
-    workload: Annotated[str, typer.Option(help="register, append, bank, counter, ddl or all.")] = "all",
+    workload: Annotated[
+        str, typer.Option(help="register, append, bank, tickets, families, ddl and more, or all.")
+    ] = "all",
     faults: Annotated[str, typer.Option(help="Kinds of faults, with commas between them; all or none.")] = "all",
     nodes: Annotated[int, typer.Option(min=1, max=9, help="Nodes in the cluster.")] = 3,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,

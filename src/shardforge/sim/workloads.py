@@ -20,6 +20,7 @@ from shardforge.sim.checkers import (
     wrong_lists,
 )
 from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.families import Families
 from shardforge.sim.followed import Followed
 from shardforge.sim.loads import Loads
 from shardforge.sim.queue import Queue
@@ -436,6 +437,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "queue": Queue,
     "loads": Loads,
     "tickets": Tickets,
+    "families": Families,
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")
