@@ -95,7 +95,7 @@ chaos-soak: $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real n
 spread-soak: $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
 	timeout 1800 $(RUNS)/bin/python -m tests.e2e.spread_harness --kills 2
 
-failover-soak: $(RUNS)/.ready  ## kill -9 the serving node of three fifty times under writers; about 5 minutes
+failover-soak: $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.failover_harness --kills 50
 
 sim: $(READY)  ## a simulated cluster under faults: every workload, ten seeds
