@@ -352,6 +352,19 @@ async def test_what_a_transaction_has_set_ends_with_it(end: str, replayed: bool)
         assert found == ("shardforge", "within" if kept else "before")
 
 
+async def test_a_setting_that_was_told_unasked_is_no_part_of_the_next_transaction() -> None:
+    async with pair() as both:
+        client = await ready(both)
+        await client.execute("BEGIN; SET LOCAL TimeZone = 'Asia/Tokyo'")
+        await client.execute("COMMIT")
+        await until(lambda: client.get_settings().TimeZone == "UTC")
+        await client.execute("BEGIN")
+        await client.execute(CHANGES["here"])
+        await both.lose_leader()
+        await client.execute("COMMIT")
+        assert await values(client) == [11, 20, 30]
+
+
 async def test_a_client_with_a_password_goes_on_where_its_node_is_not_believed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair() as both:
         owner = await both.connect_to_leader()

@@ -91,11 +91,14 @@ class RemoteConversation(Conversation):
 
     def relay(self, data: bytes) -> None:
         """Answers for the client."""
-        self.output.add(data)
+        if self._passing:
+            self.output.add(data)
+        else:
+            self._connection.write(data)  # nobody has asked for it, so no replay would bring it
 
     def heard(self) -> None:
         """Write the answers. Those before a commit leave with its ReadyForQuery."""
-        if self._granted is None or not self._granted.permit.ends_batch:
+        if self._passing and (self._granted is None or not self._granted.permit.ends_batch):
             self._write_answers()
 
     def _write_answers(self) -> None:
