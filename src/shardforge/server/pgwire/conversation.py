@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from shardforge import turns
 from shardforge.endings import followed_by
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
-from shardforge.server import keepalive
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
@@ -25,6 +24,7 @@ from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.output import Output
+from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.startup import Closed
 from shardforge.server.pgwire.succession import Estate, has_begun
@@ -33,7 +33,6 @@ from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.transaction import LeaderNeededError
 from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.parameters import PARAMETERS, REPORTED
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
@@ -154,10 +153,7 @@ class Conversation:
         """Tell the client that it is in, and what it has to know."""
         session, output = self.session, self.output
         output.add(backend.AUTHENTICATION_OK)
-        for parameter in REPORTED:
-            output.add_text(backend.parameter_status(parameter.name, session.settings.show(parameter.name)))
-        self._keep_alive()
-        session.settings.changed.clear()
+        report_all(self._connection, output, session.settings)
         output.add(backend.backend_key_data(session.process_id, session.secret))
         self._tell_news()
         output.ready("I")
@@ -243,7 +239,7 @@ class Conversation:
         """The client's node has answered for this session, so what `_ready` tells is told unasked."""
         session = self.session
         if session.settings.changed:
-            self._report_settings()
+            report_changes(self._connection, self.output, session.settings)
             self.output.flush()
         if session.in_block:
             session.state = "idle in transaction"
@@ -416,28 +412,12 @@ class Conversation:
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
-            self._report_settings()
+            report_changes(self._connection, self.output, session.settings)
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"
         self._tell_news(ran=True)
         self.output.ready(session.status)
-
-    def _report_settings(self) -> None:
-        settings = self.session.settings
-        for name in sorted(settings.changed):
-            parameter = PARAMETERS.get(name)
-            if parameter is not None and parameter.reported:
-                self.output.add_text(backend.parameter_status(parameter.name, settings.show(name)))
-        if not settings.changed.isdisjoint(keepalive.NAMES):
-            self._keep_alive()
-        settings.changed.clear()
-
-    def _keep_alive(self) -> None:
-        connection = self._connection
-        sock = None if connection.transport is None else connection.transport.get_extra_info("socket")
-        if sock is not None and connection.origin is None:  # a node that forwards clients watches them itself
-            keepalive.keep_alive(sock, self.session.settings)
 
     def pause_writing(self) -> None:
         """The client is slow to read."""
