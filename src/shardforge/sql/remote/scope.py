@@ -33,7 +33,9 @@ _AT_LEADER: Final = frozenset(
         "privileges",
         "proc_info",
         "session_info",
+        "sampling",
         "system_columns",
+        "tablefunc",
         "textsearch_queries",
         "waiting",
     }
@@ -43,6 +45,8 @@ _HERE: Final = frozenset(
     {"nextval", "current_user", "session_user", "current_database", "current_setting", "pg_backend_pid", "version"}
 )
 """Functions of those modules whose answer is known here."""
+_SEEDED: Final = frozenset({"setseed", "random"})
+"""Functions of other modules that share the session's generator, as those of `sampling` do."""
 _NEVER: Final = (nodes.VirtualTableScan, nodes.With, nodes.CteScan, nodes.ProjectSet, tree.RowFact, tree.Subquery)
 
 
@@ -118,7 +122,9 @@ def known_here(proc: int, name: str) -> bool:
     if proc >= FIRST_USER_OID:
         return False
     row = pgdata.proc_by_oid(proc)
-    return row is not None and (row.proname in _HERE or module_of(row) not in _AT_LEADER)
+    if row is None or row.proname in _SEEDED:
+        return False
+    return row.proname in _HERE or module_of(row) not in _AT_LEADER
 
 
 def _changes_here(change: nodes.TableChange) -> bool:
