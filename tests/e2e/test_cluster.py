@@ -132,8 +132,10 @@ def test_kills_of_the_leading_node_lose_nothing_acknowledged(cluster: ClusterPro
     assert len(pauses) == 3
 
 
-def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_killed(cluster: ClusterProcesses) -> None:
+@pytest.mark.parametrize("how", ["killed", "frozen"])
+def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_lost(cluster: ClusterProcesses, how: str) -> None:
     with cluster.connect() as connection:
+        connection.execute("DROP TABLE IF EXISTS book, author")
         connection.execute("CREATE TABLE author (id serial PRIMARY KEY, books int)")
         connection.execute("CREATE TABLE book (id serial PRIMARY KEY, author int REFERENCES author DEFERRABLE)")
     leading = cluster.nodes[cluster.serving()]
@@ -143,12 +145,13 @@ def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_killed(clu
             client.execute("INSERT INTO author (books) VALUES (1) RETURNING id").fetchone() for client in (one, other)
         ]
         book = other.execute("INSERT INTO book (author) VALUES (%s) RETURNING id, author", authors[1]).fetchone()
-        leading.kill()
+        leading.send(signal.SIGKILL if how == "killed" else signal.SIGSTOP)
         one.execute("UPDATE author SET books = 0 WHERE id = %s", authors[0])
         one.commit()
         other.commit()
         assert one.execute("SELECT id, books FROM author").fetchall() == [(*authors[0], 0), (*authors[1], 1)]
         assert one.execute("SELECT id, author FROM book").fetchall() == [book]
+    leading.kill()
     leading.start()
     cluster.settle()
 

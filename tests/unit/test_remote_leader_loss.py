@@ -164,6 +164,25 @@ async def test_a_commit_that_finds_its_session_ended_is_made_by_the_next_leader(
         assert await values(client) == [0, 20, 30]
 
 
+async def test_a_step_that_a_former_leader_never_answers_is_taken_by_the_next() -> None:
+    async with pair() as both:
+        client, sessions, asked = await ready(both), both.server.sessions, asyncio.Event()
+
+        def never(node: NodeId, body: bytes) -> Awaitable[bytes]:
+            both.far.network.serve(STEP, both.serving.sessions.steps.take)
+            asked.set()
+            return asyncio.get_running_loop().create_future()
+
+        both.far.network.serve(STEP, never)
+        waiting = asyncio.ensure_future(client.execute(CHANGES["here"]))
+        await asked.wait()
+        leading, sessions.other_leading_node = sessions.other_leading_node, lambda: NodeId(3)
+        sessions.look_again()
+        sessions.other_leading_node = leading
+        assert await waiting == "UPDATE 1"
+        assert await values(client) == [11, 20, 30]
+
+
 async def test_what_a_leader_gives_up_when_it_gives_way_is_done_by_the_next() -> None:
     async with pair() as both:
         client, blocker = await ready(both), await both.connect_to_leader()

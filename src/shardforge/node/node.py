@@ -260,6 +260,7 @@ class Node:
         self.sessions.replicas = self.serving.replica_reads
         self.sessions.outcomes = self.serving.commit_outcomes
         self.host.listen(lambda _replica: self.sessions.look_again())
+        self.peering.on_book = self.sessions.look_again
         if self.host.replicas and self.host.alone:
             await self.serving.leading.first_serving_term()
         self._observe()

@@ -70,6 +70,8 @@ class Peering:
         self._serves = serves
         self.closed = closed
         """What the leading node closed."""
+        self.on_book: Callable[[], None] = lambda: None
+        """Told when a leading node has sent a newer book. A node without a vote learns so who leads."""
         self._asked_at = 0.0
         self._made_at = clock.monotonic_ns() / 1e9
         if directory is not None:
@@ -142,6 +144,7 @@ class Peering:
             self._asked_at = self._clock.monotonic_ns() / 1e9
         if book.age > self.book.age:
             self.learn(book)
+            self.on_book()
             await self.keep()
         address, serves = self.address(), self._serves()
         return report_of(self._host, address, __version__, serving=serves, locality=self.locality)

@@ -109,6 +109,8 @@ class Sessions:
         """Of commits whose leader was lost."""
         self.other_leading_node: Callable[[], NodeId | None] = lambda: None
         """Which other node serves clients; None: this one does, or nobody is known to."""
+        self.on_look: Callable[[], None] = lambda: None
+        """Told whenever another node may lead."""
         self.cancel_at: Callable[[NodeId | None, int, bytes], None] = lambda node, process_id, secret: None
         """Has another node, or all others (None), cancel the statement that it runs for a session (`cancel_run`)."""
         self.remote: Instance | None = None
@@ -133,6 +135,7 @@ class Sessions:
 
     def look_again(self) -> None:
         """Another node may serve now: let those who wait for one ask it."""
+        self.on_look()
         waiting, self._waiting = self._waiting, []
         for waiter in waiting:
             _settle(waiter)

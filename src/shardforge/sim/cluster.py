@@ -254,6 +254,7 @@ class SimNode:
         )
         connected.replicas, connected.outcomes = self.serving.replica_reads, self.serving.commit_outcomes
         host.listen(lambda _replica: connected.look_again())
+        self._peering.on_book = connected.look_again
         host.start()
         self.serving.start()
 

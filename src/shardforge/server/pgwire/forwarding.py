@@ -90,6 +90,19 @@ class Forwarding:
         self._sessions = sessions
         self._peers = peers
         self.clients: set[Forwarded] = set()
+        self._upstreams: dict[Upstream, None] = {}
+        self._leader: NodeId | None = None
+        sessions.on_look = self._leave_former_leaders
+
+    def _leave_former_leaders(self) -> None:
+        """Let sessions go on at a new leader as soon as it is known: the last one may never end their connections."""
+        leader = self._peers.node if self._sessions.serves else self._sessions.other_leading_node()
+        if leader is None or leader == self._leader:
+            return
+        self._leader = leader
+        for upstream in list(self._upstreams):
+            if upstream.node not in (leader, self._peers.node):  # this node ends those that it holds itself
+                upstream.abandon()
 
     async def session(self, origin: Origin, to_client: Callable[[bytes], None]) -> Upstream | None:
         """A connection to the leader for a client that wants a session. None: this node leads.
@@ -98,10 +111,11 @@ class Forwarding:
         """
 
         async def ask(node: NodeId) -> Upstream:
-            upstream = Upstream(to_client, partial(self._peers.call, node))
+            upstream = Upstream(to_client, partial(self._peers.call, node), node, self._upstreams)
             opening = self._peers.open_splice(node, pack_origin(origin), lambda: upstream)
             try:
-                await asyncio.ensure_future(opening)  # a task: a connection's flow has no timeouts
+                with upstream.closed_on_error():
+                    await asyncio.ensure_future(opening)  # a task: a connection's flow has no timeouts
             except DatabaseError as error:
                 raise NotTaken(error.message) from error
             return upstream
@@ -112,6 +126,7 @@ class Forwarding:
         """A pipe over the connection to a leader that shares no work, its near end free."""
         pipe, transport = Forwarded(self.clients), upstream.transport
         assert transport is not None, "it has answered"
+        self._upstreams.pop(upstream, None)
         transport.set_protocol(pipe.far)
         pipe.far.connection_made(transport)
         return pipe
@@ -120,7 +135,7 @@ class Forwarding:
         """The same where this node leads by now. Raises DatabaseError where it only reads the past."""
         if not self._sessions.serves:
             raise ended()
-        upstream = Upstream(lambda greeting: None, self._call_here)
+        upstream = Upstream(lambda greeting: None, self._call_here, self._peers.node, self._upstreams)
         connect(upstream, self.accept(origin))
         return upstream
 

@@ -13,7 +13,8 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final, Protocol, cast
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ids import NodeId
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP
@@ -91,8 +92,13 @@ class Hearer(Protocol):
 class Upstream(asyncio.Protocol):
     """The connection to the leader, for one client."""
 
-    def __init__(self, to_client: Callable[[bytes], None], call: Call) -> None:
-        """`to_client` gets what the leader says while the client logs in."""
+    def __init__(
+        self, to_client: Callable[[bytes], None], call: Call, node: NodeId, registry: dict[Upstream, None]
+    ) -> None:
+        """`to_client` gets what the leader, `node`, says while the client logs in. `registry` has it until `close`."""
+        self.node = node
+        self._registry = registry
+        registry[self] = None
         self._call = call
         self._to_client = to_client
         self.transport: asyncio.Transport | None = None
@@ -109,6 +115,7 @@ class Upstream(asyncio.Protocol):
         self._expected: deque[tuple[int, bytes, bool] | None] = deque()
         """Messages whose completions are to come, and whether these are for this node only; None: a batch ends."""
         self._told: asyncio.Future[bytes] | None = None
+        self._asked: asyncio.Future[bytes] | None = None
         self._turn = ""
         """Whose turn it is at the beginning; empty: not known yet."""
         self._waiter: asyncio.Future[None] | None = None
@@ -296,7 +303,8 @@ class Upstream(asyncio.Protocol):
         given_up, found = False, b""
         try:
             try:
-                found = await self._call(STEP, self._number() + step, inf)
+                self._asked = self._call(STEP, self._number() + step, inf)
+                found = await self._asked
             except asyncio.CancelledError:
                 given_up = True
             if given_up:
@@ -324,8 +332,18 @@ class Upstream(asyncio.Protocol):
             self.close()
             raise
 
+    def abandon(self) -> None:
+        """Another node leads. This one may stand still or be cut off, so nothing is waited for that it owes."""
+        for answer in (self._told, self._asked):
+            if answer is not None and not answer.done():
+                answer.set_exception(NetworkError(f"node {self.node} leads no more", _UNANSWERED))
+        if self.transport is not None:
+            self.transport.abort()
+        self.close()
+
     def close(self) -> None:
         """End the connection."""
+        self._registry.pop(self, None)
         if self.transport is not None:
             self.transport.close()
 
