@@ -246,6 +246,17 @@ async def test_a_commit_by_the_leader_itself_happens_once(arrives: bool) -> None
         assert await values(client) == [11, 20, 30]
 
 
+@pytest.mark.parametrize("arrives", [False, True])
+async def test_a_commit_behind_ddl_happens_once(arrives: bool) -> None:
+    async with pair() as both:
+        client = await ready(both)
+        await client.execute(f"BEGIN; CREATE TABLE u (); {CHANGES['here']}")
+        lose_leader_at_the_permit(both, arrives=arrives)
+        assert await client.execute("COMMIT") == "COMMIT"
+        assert not client.is_in_transaction()
+        assert await values(client) == [11, 20, 30]
+
+
 async def test_a_script_of_which_a_part_is_committed_has_an_unknown_outcome() -> None:
     async with pair() as both:
         client = await ready(both)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge import turns
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.server.formats import decoded
-from shardforge.server.pgwire import frontend, replay
+from shardforge.server.pgwire import backend, frontend, replay
 from shardforge.server.pgwire.conversation import (
     BIND,
     CLOSE,
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 AHEAD_BYTES_MAX: Final = 1 << 16
 """A message that is larger is not looked into before its turn."""
 _ENDING: Final = (SYNC, QUERY, FUNCTION_CALL)
+_NO_MESSAGE: Final = (SYNC, b"")
 _COMMITS: Final = re.compile(rb"\s*(commit|end)\s*;?\s*\0", re.IGNORECASE)
 _ROLLS_BACK: Final = re.compile(rb"\s*(rollback|abort)\s*;?\s*\0", re.IGNORECASE)
 
@@ -74,8 +75,8 @@ class RemoteConversation(Conversation):
         """The messages that are being answered at once."""
         self._journaled = 0
         """How many of them the journal has."""
-        self._message: frontend.Message = (SYNC, b"")
-        """The one that the flow answers."""
+        self._message: frontend.Message = _NO_MESSAGE
+        """The one that the flow answers, or with which it has handed over to the leader."""
         self._granted: Granted | None = None
         self._bound: bytes | None = None
         """The Bind message of the unnamed portal, if it was bound here and has not run."""
@@ -98,7 +99,7 @@ class RemoteConversation(Conversation):
 
     def heard(self) -> None:
         """Write the answers. Those before a commit leave with its ReadyForQuery."""
-        if self._passing and (self._granted is None or not self._granted.permit.ends_batch):
+        if self._passing and (self._granted is None or self._granted.rest is None):
             self._write_answers()
 
     def _write_answers(self) -> None:
@@ -131,7 +132,7 @@ class RemoteConversation(Conversation):
     def ready_there(self, status: str) -> None:
         """ReadyForQuery has been relayed."""
         journal, granted = self._journal, self._granted
-        self._granted = None
+        self._granted, self._message = None, _NO_MESSAGE
         self._write_answers()
         if granted is not None and status != "I":
             journal.spoil()  # a part of it is committed
@@ -166,7 +167,10 @@ class RemoteConversation(Conversation):
             journal.spoil()
             self._upstream.close()
             return False
-        self._granted = Granted(permit, self.session.instance.clock.monotonic_ns(), self._granted is None)
+        rest = b"" if permit.ends_batch else None
+        if self._message[0] == QUERY and self._says(_COMMITS, *self._message):
+            rest = backend.command_complete("COMMIT")
+        self._granted = Granted(permit.number, self.session.instance.clock.monotonic_ns(), self._granted is None, rest)
         return True
 
     def leader_gone(self) -> None:
@@ -269,8 +273,8 @@ class RemoteConversation(Conversation):
         return len(messages)
 
     def _taken(self, kind: int, body: bytes) -> None:
-        self._message = kind, body
-        self._journal.sent(self._message)
+        self._message = _NO_MESSAGE if self._passing else (kind, body)
+        self._journal.sent((kind, body))
 
     def _says(self, statement: re.Pattern[bytes], kind: int, body: bytes) -> bool:
         """Whether a message asks for nothing but this statement."""

@@ -13,7 +13,6 @@ from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.journal import Debt, Journal
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.succession import Estate
-from shardforge.sql.remote.messages import Permit
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import ended, lost_transaction
 
@@ -24,22 +23,25 @@ PAUSE_SECONDS: Final = 0.02
 class Granted(NamedTuple):
     """A permit whose commit the leader has not answered yet."""
 
-    permit: Permit
+    number: int
     granted_ns: int
     alone: bool
     """Whether there was no other one since the last ReadyForQuery."""
+    rest: bytes | None
+    """What the client has yet to be told before ReadyForQuery if the commit happens; None: only the leader knows."""
 
 
 async def settle(session: RemoteSession, journal: Journal, output: Output, granted: Granted | None) -> bool:
     """Tell the client what stands of the lost leader's answers. Whether it is known what was committed."""
     happened: bool | None = False
     if granted is not None:
-        happened = await session.outcome(granted.permit.number, granted.granted_ns) if granted.alone else None
+        happened = await session.outcome(granted.number, granted.granted_ns) if granted.alone else None
     known = happened is False
-    if granted is not None and happened and granted.permit.ends_batch:
+    if granted is not None and happened and granted.rest is not None:
         known = True
         session.end_settings(committed=True)
         session.draws.recorded.clear()
+        output.add(granted.rest)
         output.ready("I")
         journal.ready("I", output.queued)
     if not known:
