@@ -110,6 +110,8 @@ async def test_a_long_pipeline_gives_others_their_turns(
     async with await Wire.connect(node) as client, await Wire.connect(node) as other:
         await client.ask(parse("SELECT 1", "one") + SYNC)
         monkeypatch.setattr(conversation, "perf_counter", passing)
+        for connection in node.server.connections:
+            monkeypatch.setattr(connection.conversation, "_now_ns", lambda: round(passing() * 1e9))
         one = bind("", "one") + execute() + SYNC * synced
         client.send(one * 500, SYNC)
         await other.ask(query("SELECT 2"))
