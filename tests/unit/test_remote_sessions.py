@@ -432,6 +432,16 @@ async def test_a_commit_that_fails_before_it_begins_ends_the_block(commit: str) 
         assert await other.fetchval("SELECT v FROM t WHERE id = 1") == 0
 
 
+@pytest.mark.parametrize("replicas", [False, True])
+async def test_the_isolation_level_is_set_before_the_first_query_wherever_that_ran(replicas: bool) -> None:
+    async with pair(replicas=replicas) as both:
+        client, level = await ready(both), "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"
+        for statement in ("BEGIN", level, "ROLLBACK", "BEGIN", "SELECT v FROM t WHERE id = 1"):
+            await client.execute(statement)
+        with pytest.raises(asyncpg.ActiveSQLTransactionError):
+            await client.execute(level)
+
+
 async def test_numbers_follow_the_order_of_insertion() -> None:
     async with pair() as both:
         client, direct = await both.connect(), await both.connect()

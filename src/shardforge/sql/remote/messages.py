@@ -78,6 +78,9 @@ class Define(msgspec.Struct, frozen=True, array_like=True, tag=8):
 class Hold(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """Take what the step carries, and nothing else. Answered with `True`."""
 
+    queried: bool = False
+    """Whether the transaction has run a query, after which its modes must not change."""
+
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """Commit. Answered with whether that happened: a failed block is rolled back."""

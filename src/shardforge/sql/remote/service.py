@@ -235,6 +235,8 @@ class TransactionService:
         if not await self._admitted(step):
             return STALE
         if isinstance(request, Hold):
+            if request.queried:
+                self._session.transaction()
             return encode(True)
         if isinstance(request, Commit):
             self._taken = None, 0

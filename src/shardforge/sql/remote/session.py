@@ -89,6 +89,8 @@ class RemoteSession(Session):
         """Whether the session cannot go on at another leader."""
         self._wrote = news.wrote
         """Whether the transaction has writes that are not here."""
+        self._queried_us = 0
+        """When the last transaction began that has run a query here."""
         self._pending = news.pending
         """What the transaction has set at the leader (`Settings.pending`)."""
         self.draws.recording = True
@@ -169,7 +171,7 @@ class RemoteSession(Session):
         transaction = self._remote_transaction()
         if transaction.has_untold or (self.in_block and not transaction.known):
             self._prepare_step()
-            await transaction.hold()
+            await transaction.hold(queried=self._queried_us == self.transaction_us)
 
     async def catch_up(self) -> None:
         """Bring the copy of the catalog up to date."""
@@ -285,6 +287,7 @@ class RemoteSession(Session):
             self.behind = True
             raise LeaderNeededError
         reads = self.reads_replicas(prepared)
+        self._queried_us = self.transaction_us
         if self.index is None or not reads:
             self._prepare_step()
             outcome = None

@@ -253,10 +253,10 @@ class RemoteTransaction(Transaction):
             raise LeaderNeededError
         return answer
 
-    async def hold(self) -> None:
-        """Let the leader know all that has happened so far: no statement begins."""
+    async def hold(self, *, queried: bool = False) -> None:
+        """Let the leader know all that has happened so far: no statement begins. `queried`: see `Hold`."""
         begins, self._begins = self._begins, False
-        await self._ask(Hold(), written=True)
+        await self._ask(Hold(queried), written=True)
         self._begins = begins
 
     # ---- reads -----------------------------------------------------------------------------------
