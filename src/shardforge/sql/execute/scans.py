@@ -13,6 +13,7 @@ from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.own_rows import has_own, own_last
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
 from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, kept, may_wait
@@ -176,6 +177,7 @@ class TableScanOperator(Operator):
             else None
         )
         self._constant = constant_test(node.condition)
+        self._in_any_order = not node.order and node.access.whole and self.access.primary
         self._maker = self._remote_filter_maker()
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
@@ -212,7 +214,11 @@ class TableScanOperator(Operator):
         filter_rows, rows_of, test = self.filter, self.reader.rows, self._test
         # What is found is what is taken, unless some of it is filtered out or another table's.
         exact = filter_rows is None and self.access.owns is None
-        found = pairs(self.access, run, (), goal if exact else None, self.remote_filter(run, goal))
+        writes = run.transaction.writes
+        if self._in_any_order and writes.values and has_own(writes, self.access.spans((), run)):
+            found = own_last(pairs(self.access, run, (), None, self.remote_filter(run, goal)), writes)
+        else:
+            found = pairs(self.access, run, (), goal if exact else None, self.remote_filter(run, goal))
         async with aclosing(found) as chunks:
             async for chunk in chunks:
                 rows = rows_of(chunk)
