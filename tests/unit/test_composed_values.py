@@ -21,7 +21,11 @@ FIELDS = (("street", oids.TEXT, -1), ("number", oids.INT4, -1), ("open", oids.IN
 class Session(Settings):
     """Settings with a catalog that knows one composite type."""
 
-    catalog = SimpleNamespace(row_fields=lambda oid: FIELDS, format_type=lambda oid, typmod: str(oid))
+    catalog = SimpleNamespace(
+        row_fields=lambda oid: FIELDS,
+        declared_types=lambda oid: tuple(field[1] for field in FIELDS),
+        format_type=lambda oid, typmod: str(oid),
+    )
 
 
 TEXTS = {
