@@ -89,13 +89,17 @@ def test_cutting_the_leading_node_off_leaves_all_twelve_conditions(loaded: Loade
 
 
 def _check(loaded: Loaded, disturb: Callable[[], None], isolation: str) -> None:
+    term = _leading_term(loaded.cluster)
     results, broken = asyncio.run(_survive(loaded, disturb, isolation))
     assert not results.errors, results.lines()
-    assert results.lost_connections or results.retries, "it was felt"
     assert results.transactions, results.lines()
     assert not broken, broken
-    loaded.cluster.settle()
+    assert _leading_term(loaded.cluster) > term, "the leadership was lost, whether a terminal has felt that or not"
     loaded.cluster.verify()
+
+
+def _leading_term(cluster: ClusterProcesses) -> int:
+    return int(next(shard["term"] for shard in cluster.settle()["shards"] if shard["id"] == 0))
 
 
 def _connector(cluster: ClusterProcesses) -> Connect:
