@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -16,7 +17,8 @@ from shardforge.node.replica_reads import ReplicaReads
 from shardforge.server.pgwire.asides import Asides
 from shardforge.server.pgwire.journal import Journal
 from shardforge.shard.decisions import Decisions
-from shardforge.sim.faults import KINDS
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads import AT_THE_LEADER, WORKLOADS
 from shardforge.sql.remote.service import TransactionService
@@ -51,12 +53,35 @@ def test_clients_learn_what_became_of_commits_whose_leader_was_lost() -> None:
         told.add(known)
         return known
 
-    with patch.object(CommitOutcomes, "outcome", heard):
-        for seed in range(101, 141):
-            assert not simulate(seed, minutes=MINUTES, workload="counter", anywhere=True).violations
+    with patch.object(CommitOutcomes, "outcome", heard), _crashes_amid_commits():
+        for seed in range(40):
+            report = simulate(seed, minutes=MINUTES, workload="counter", faults=("crash",), anywhere=True)
+            assert not report.violations
             if told >= {True, False}:
                 return
     pytest.fail(f"in 40 runs clients heard {told}")
+
+
+@contextmanager
+def _crashes_amid_commits() -> Iterator[None]:
+    """Crashes are those of the leading node, a moment after another node has asked it to commit."""
+    asked: list[asyncio.Future[None]] = []
+
+    async def commit(transaction: RemoteTransaction) -> None:
+        if asked and transaction.changes:
+            asked.pop().set_result(None)
+        await COMMIT(transaction)
+
+    async def crash(faults: Faults, _node: SimNode, seconds: float) -> None:
+        await asyncio.sleep(3)  # a node that has just started cannot tell that a commit has not happened
+        asked[:] = [asyncio.get_running_loop().create_future()]
+        await asyncio.wait(asked, timeout=1)
+        await asyncio.sleep(faults._world.random.uniform(0, 0.003))
+        for node in [node for node in faults._nodes if node.serves]:
+            await faults.crash(node, seconds)
+
+    with patch.object(RemoteTransaction, "commit", commit), patch.dict(KINDS, {"crash": crash}):
+        yield
 
 
 def test_transactions_go_on_at_the_next_leader() -> None:
@@ -128,6 +153,12 @@ def _told_again(catching_up: Any, index: ReadIndex) -> None:
     replica_reads._tell(catching_up._waiters, index)
 
 
+@contextmanager
+def _forgetful() -> Iterator[None]:
+    with patch.object(Decisions, "note", lambda *_: None), _crashes_amid_commits():
+        yield
+
+
 MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] = {
     "tables that are not locked": (
         0,
@@ -143,12 +174,7 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
         tuple(KINDS),
         patch.object(RemoteTransaction, "commit", _believed),
     ),
-    "commits that replicas do not remember": (
-        36,
-        "counter",
-        ("crash",),
-        patch.object(Decisions, "note", lambda *_: None),
-    ),
+    "commits that replicas do not remember": (0, "counter", ("crash",), _forgetful()),
     "replicas that are not waited for": (0, "bank", ("weather",), patch.object(ReplicaReads, "_behind", lambda *_: [])),
     "a read index without what clients were told of": (
         2,
