@@ -25,6 +25,8 @@ async def test_own_rows_come_last_in_the_order_of_insertion() -> None:
         await run(session, "UPDATE t SET v = 1 WHERE id = 10")
         await run(session, "DELETE FROM t WHERE id = 32")
         assert await ids(session) == [20, 30, 1, 15, 2, 10]
+        await run(session, "INSERT INTO t VALUES (32)")
+        assert await ids(session) == [20, 30, 1, 15, 2, 10, 32]
 
 
 async def test_an_order_that_is_asked_for_holds_among_own_rows() -> None:

@@ -114,6 +114,8 @@ class WriteBuffer:
             self._ordered.add(key)
         if self._around or self.hidden is not None:
             self._remember(key)
+        if values.get(key, b"") is None:
+            del values[key]  # a row that is inserted again takes the last place, where scans of own rows give it
         values[key] = value
         self.changes += 1
 
