@@ -52,7 +52,7 @@ def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.Mo
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)
     with patch.object(Fetch, "_pull", _pull_what_comes):
-        for seed in range(24, 64):
-            if simulate(seed, minutes=0.25, workload="counter", faults=("snapshot",)).violations:
+        for seed in range(10, 50):
+            if simulate(seed, minutes=0.15, workload="tickets", faults=("snapshot",)).violations:
                 return
     pytest.fail("40 seeds found nothing wrong")
