@@ -154,6 +154,7 @@ def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_lost(clust
     leading.kill()
     leading.start()
     cluster.settle()
+    cluster.verify()
 
 
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(tmp_path: Path) -> None:

@@ -30,12 +30,11 @@ def test_what_was_applied_is_known_whenever_it_was_asked_for() -> None:
 
 def test_absence_is_told_of_what_was_asked_for_since_nothing_was_missed() -> None:
     clock, found = remembering()
-    assert not found.is_absent(0)
+    assert found.complete_ns() == 0
     clock.now += 10 * SECOND
-    assert found.is_absent(7 * SECOND)
-    assert not found.is_absent(9 * SECOND)
+    assert found.complete_ns() == 10 * SECOND
     found.interrupt()
-    assert not found.is_absent(0)
+    assert found.complete_ns() == 0
 
 
 def test_what_is_forgotten_is_not_absent(monkeypatch) -> None:
@@ -44,8 +43,7 @@ def test_what_is_forgotten_is_not_absent(monkeypatch) -> None:
     clock.now += 50 * SECOND
     found.note([1, 2])
     clock.now += 10 * SECOND
-    assert found.is_absent(20 * SECOND)
+    assert found.complete_ns() == 60 * SECOND
     found.note([3])
     assert [found.known(number) for number in (1, 2, 3)] == [False, False, True]
-    assert not found.is_absent(20 * SECOND)
-    assert found.is_absent(5 * SECOND)
+    assert found.complete_ns() == 10 * SECOND

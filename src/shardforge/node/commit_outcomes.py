@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -10,7 +11,6 @@ import msgspec
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node.calls import Calls, Method
 from shardforge.ports import Clock
-from shardforge.shard.decisions import TRAVEL_NS
 from shardforge.shard.host import Host
 from shardforge.txn.store import Store
 
@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from shardforge.sql.session.serving_term import ServingTerm
 
 PATIENCE_NS: Final = 5_000_000_000
-"""How long after its COMMIT a client may wait for another leader to tell the outcome."""
+"""How long a client whose leader is lost may wait for another one to tell the outcome."""
 RETRY_SECONDS: Final = 0.05
+CLOCK_RATES: Final = 1.05
+"""No node's monotonic clock runs so much faster than another's. Leases rest on the same."""
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True):
@@ -28,11 +30,17 @@ class Question(msgspec.Struct, frozen=True, array_like=True):
     number: int
     term: int
     """Of the catalog of the leader that was asked to commit."""
-    asked_ns: int
-    """How long ago that was."""
 
 
-HAS_HAPPENED: Final = Method("commit.has_happened", Question, bool, seconds=TRAVEL_NS / 1e9)
+class Answer(msgspec.Struct, frozen=True, array_like=True):
+    """Whether the commit is among those that were applied of late."""
+
+    applied: bool
+    complete_ns: int = 0
+    """How far back that reaches. A commit that was sent earlier may have happened all the same."""
+
+
+IS_APPLIED: Final = Method("commit.is_applied", Question, Answer, seconds=1.0)
 
 
 class CommitOutcomes:
@@ -44,15 +52,15 @@ class CommitOutcomes:
         self._calls = calls
         self._clock = clock
         self._serving_term = serving_term
-        calls.answer(HAS_HAPPENED, self._on_asked)
+        calls.answer(IS_APPLIED, self._on_asked)
 
-    async def _on_asked(self, question: Question) -> bool:
-        """Whether the commit has happened. Raises ConsensusError when this node cannot tell."""
+    async def _on_asked(self, question: Question) -> Answer:
+        """Raises ConsensusError while the commit may yet be applied."""
         decisions = self._host.decisions
         if decisions.known(question.number):
-            return True
-        if self._leads_since(question.term) and decisions.is_absent(question.asked_ns):
-            return False
+            return Answer(applied=True)
+        if self._leads_since(question.term):
+            return Answer(applied=False, complete_ns=decisions.complete_ns())
         raise ConsensusError("this node cannot tell what became of the commit")
 
     def _leads_since(self, before: int) -> bool:
@@ -65,12 +73,12 @@ class CommitOutcomes:
     async def outcome(self, number: int, term: int, begun_ns: int) -> bool | None:
         """Whether a commit has happened that was sent at `begun_ns`, by the monotonic clock; None: nobody can tell."""
         clock = self._clock
-        while (asked_ns := clock.monotonic_ns()) - begun_ns <= PATIENCE_NS:
-            try:
-                known = await self._calls.to_serving(HAS_HAPPENED, Question(number, term, asked_ns - begun_ns))
-            except DatabaseError:
-                await clock.sleep(RETRY_SECONDS)
-                continue
-            if clock.monotonic_ns() - asked_ns <= TRAVEL_NS:
-                return known
+        until_ns = clock.monotonic_ns() + PATIENCE_NS
+        while clock.monotonic_ns() <= until_ns:
+            with suppress(DatabaseError):
+                answer = await self._calls.to_serving(IS_APPLIED, Question(number, term))
+                # The clock is read behind the answer, so the time that it was under way counts against it.
+                if answer.applied or answer.complete_ns > (clock.monotonic_ns() - begun_ns) * CLOCK_RATES:
+                    return answer.applied
+            await clock.sleep(RETRY_SECONDS)
         return None

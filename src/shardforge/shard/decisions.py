@@ -15,9 +15,6 @@ from shardforge.ports import Clock
 
 KEPT: Final = 50_000
 """So many commits are remembered."""
-TRAVEL_NS: Final = 1_000_000_000
-"""An answer that took longer is not to be believed: the question may have been under way for a while."""
-_MARGIN_NS: Final = 2 * TRAVEL_NS
 
 
 class Decisions:
@@ -50,6 +47,6 @@ class Decisions:
         """Whether a commit is applied, as far as is remembered."""
         return number in self._known
 
-    def is_absent(self, asked_ns: int) -> bool:
-        """Whether a commit that is not known is not applied: it was asked for so many nanoseconds ago."""
-        return self._clock.monotonic_ns() - self._since_ns > asked_ns + _MARGIN_NS
+    def complete_ns(self) -> int:
+        """For how long every commit that was applied here has been known."""
+        return self._clock.monotonic_ns() - self._since_ns
