@@ -38,7 +38,7 @@ def run(loop: str, body: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
     with asyncio.Runner(loop_factory=LOOPS[loop]) as runner:
         runner.run(bounded())
-    assert not complaints
+    assert not complaints, complaints
 
 
 async def until(holds: Callable[[], bool]) -> None:

@@ -7,8 +7,10 @@ from functools import partial
 
 import pytest
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.sql.columns import copy as copies
+from shardforge.sql.columns.overlays import NotCopiedError
+from shardforge.txn import feed
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
@@ -302,6 +304,9 @@ async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     before = node.telemetry.columnar_queries_total
     assert await run(session, "SELECT count(*), count(DISTINCT note) FROM sale") == [(ROWS, 13)]
     assert node.telemetry.columnar_queries_total == before + 1, "the other columns are still there"
+    copies_made = list(node.instance.columnar._copy._copies.values())
+    await run(session, "SELECT count(DISTINCT note) FROM sale")
+    assert list(node.instance.columnar._copy._copies.values()) == copies_made, "and are not copied for each query"
 
 
 @given_by(on_node)
@@ -349,3 +354,87 @@ async def test_a_query_that_is_given_up_leaves_the_copy_to_the_next(node, sessio
     may_go_on.set()
     table = session.catalog.table(None, "sale", session.search_path)
     await until(lambda: node.instance.columnar.has(table))
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
+@given_by(on_node)
+async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(node, session, *, monkeypatch, error):
+    async def failing(*_):
+        raise error
+
+    count = "SELECT count(id) FROM sale"
+    assert await run(session, count) == [(ROWS,)]
+    await run(session, "DELETE FROM sale WHERE id <= 4")
+    monkeypatch.setattr(feed, "read_settled", failing)
+    with pytest.raises(type(error)):
+        await run(session_of(node), count)
+    monkeypatch.undo()
+    assert await run(session, count) == [(ROWS - 4,)]
+    assert node.telemetry.columnar_queries_total == 2
+
+
+@given_by(on_node)
+async def test_a_snapshot_has_the_rows_that_came_and_went_between_two_queries(node, session):
+    count, changing = "SELECT count(id) FROM sale", session_of(node)
+    assert await run(changing, count) == [(ROWS,)]
+    await run(changing, "INSERT INTO sale (id) VALUES (0)")
+    await run(session, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+    await run(session, "SELECT FROM sale WHERE id = 1")
+    await run(changing, "DELETE FROM sale WHERE id = 0")
+    assert await run(changing, count) == [(ROWS,)]
+    assert await run(session, count) == [(ROWS + 1,)]
+    assert node.telemetry.columnar_queries_total == 3
+
+
+@given_by(on_node)
+async def test_who_waited_for_a_copy_that_was_given_up_shares_the_next_one(node, session):
+    copy, count = node.instance.columnar._copy, "SELECT count(id) FROM sale"
+    begun, may_fail, write = asyncio.Event(), asyncio.Event(), copy._write
+
+    async def failing(_):
+        copy._write = write
+        begun.set()
+        await may_fail.wait()
+        raise NotCopiedError("no room")
+
+    assert await run(session, count) == [(ROWS,)]
+    await run(session, "DELETE FROM sale WHERE id = 1")
+    copy._write = failing
+    first = asyncio.ensure_future(run(session_of(node), count))
+    await begun.wait()
+    second = asyncio.ensure_future(run(session_of(node), count))
+    await until(lambda: copy._running._value == copies.QUERIES_MAX - 2)
+    may_fail.set()
+    assert await first == await second == await run(session, count) == [(ROWS - 1,)]
+    assert len(node.instance.store.coordinator.feeds) == 1
+
+
+@pytest.mark.parametrize("change", ["ADD COLUMN more jsonb", "ADD COLUMN more int[] DEFAULT '{1}'", "DROP COLUMN tax"])
+@given_by(on_node)
+async def test_the_copy_takes_rows_that_are_stored_with_other_columns(node, session, *, change):
+    total = "SELECT count(id), sum(pieces) FROM sale"
+    ((count, pieces),) = await run(session, total)
+    await run(session, f"ALTER TABLE sale {change}")
+    await run(session, "INSERT INTO sale (id, pieces) VALUES (0, 7)")
+    assert await run(session, total) == [(count + 1, pieces + 7)]
+    assert node.telemetry.columnar_queries_total == 2
+
+
+@given_by(on_node)
+async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, session):
+    for default, ending in ((1, "ROLLBACK"), (2, "COMMIT")):
+        await run(session, "BEGIN")
+        await run(session, f"ALTER TABLE sale ADD COLUMN more int DEFAULT {default}")
+        assert await run(session, "SELECT sum(more) FROM sale") == [(default * ROWS,)]
+        await run(session, ending)
+    assert node.telemetry.columnar_queries_total == 2
+
+
+@pytest.mark.parametrize("change", ["ALTER TABLE sale DROP COLUMN tax", "TRUNCATE sale", "DROP TABLE sale"])
+@given_by(on_node)
+async def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(node, session, *, monkeypatch, change):
+    monkeypatch.setattr(copies, "FOLD_SECONDS", 0.01)
+    await run(session, "SELECT count(id) FROM sale")
+    assert node.instance.store.coordinator.feeds
+    await run(session, change)
+    await until(lambda: not node.instance.store.coordinator.feeds)

@@ -252,30 +252,66 @@ KEYS_A_TURN = 200
 """So many keys are read twice before others run: some milliseconds."""
 
 
-async def net_changes(feed: Feed, until: Timestamp) -> list[tuple[bytes, bytes | None, bytes | None]]:
-    """Keys that changed between where the feed stands and `until`, with what they held there and there.
+class Net(NamedTuple):
+    """What has changed between two timestamps."""
 
-    `until` is a timestamp that was given before; the feed stands there afterwards.
+    keys: list[bytes]
+    """All that were written, also those that hold at the end what they held at first."""
+    old: list[bytes]
+    """Values that are gone."""
+    new: list[bytes]
+
+
+class NetChanges:
+    """Changes of the spans for somebody who has their state at `since`. Close it: it keeps versions.
+
+    A question may fail or be cancelled at any point. The next one then has its changes too.
     """
-    since, snapshots, router = feed.position, feed._coordinator.snapshots, feed._coordinator.router
-    snapshots.pin(since)
-    try:
-        keys: set[bytes] = set()
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        spans: Iterable[tuple[bytes, bytes]],
+        owns: Callable[[bytes], bool] | None,
+        since: Timestamp,
+    ) -> None:
+        """As for a `Feed`."""
+        self.since = since
+        self._coordinator = coordinator
+        self._feed = Feed(coordinator, spans, owns, since)
+        self._keys: set[bytes] = set()
+        """Written between `since` and where the feed stands."""
+        coordinator.snapshots.pin(since)
+
+    def close(self) -> None:
+        """Let go of old versions."""
+        self._feed.close()
+        self._coordinator.snapshots.unpin(self.since)
+
+    async def up_to(self, until: Timestamp) -> Net:
+        """The changes up to a timestamp that was given before, or up to a later one that a failed question named."""
+        feed, router = self._feed, self._coordinator.router
         while feed.position < until:
             resolved = min(await feed.resolve(), until)
             if resolved <= feed.position:
                 await feed.wait(COALESCE_SECONDS)  # a commit draws its timestamp at this moment
                 continue
             places, reached = await feed._places(resolved)
-            keys.update(key for _, key in places)
+            self._keys.update(key for _, key in places)
             feed._advance(reached)
-        found = []
-        for number, key in enumerate(keys):
+        found = Net(list(self._keys), [], [])
+        for number, key in enumerate(found.keys):
             if not number % KEYS_A_TURN:
                 await asyncio.sleep(0)
-            before, after = await read_settled(router, key, since), await read_settled(router, key, until)
+            before, after = await read_settled(router, key, self.since), await read_settled(router, key, feed.position)
             if before != after:
-                found.append((key, before, after))
+                found.old.extend(() if before is None else (before,))
+                found.new.extend(() if after is None else (after,))
         return found
-    finally:
-        snapshots.unpin(since)
+
+    def taken(self) -> None:
+        """The last answer is in the state now: `since` is where it ends."""
+        snapshots = self._coordinator.snapshots
+        snapshots.pin(self._feed.position)
+        snapshots.unpin(self.since)
+        self.since, self._keys = self._feed.position, set()

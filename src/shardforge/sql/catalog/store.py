@@ -333,6 +333,10 @@ class CatalogStore:
         """Every database."""
         return [snapshot.database for snapshot in self._current.values()]
 
+    def tables_by(self, oid: int) -> list[Table]:
+        """The committed table with an oid, of each database that has one."""
+        return [table for snapshot in self._current.values() if (table := snapshot.table_by_id(oid)) is not None]
+
     def database_named(self, name: str) -> Database | None:
         """The database of that name, for a connection's start."""
         found = self._by_name.get(name)

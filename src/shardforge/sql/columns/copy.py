@@ -12,11 +12,12 @@ import asyncio
 import logging
 import shutil
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
 
 from shardforge.config import ColumnsConfig
 from shardforge.errors import DatabaseError, QueryError
@@ -24,14 +25,15 @@ from shardforge.ids import Timestamp
 from shardforge.ports import Blocking, Clock
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.missing import missing_values
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columns import aggregates, averages, constant_arguments, functions
-from shardforge.sql.columns.layout import name_in_copy, number_of, type_in_copy
+from shardforge.sql.columns.layout import number_of
 from shardforge.sql.columns.overlays import NotCopiedError, Overlay, RecentChanges, overlay_of
+from shardforge.sql.columns.table_copy import TableCopy
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.types import oids
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
-from shardforge.txn.feed import Feed, net_changes
+from shardforge.txn.feed import NetChanges
 
 if TYPE_CHECKING:
     import duckdb
@@ -55,70 +57,12 @@ QUERIES_MAX = 4
 log = logging.getLogger("shardforge.columns")
 
 
-class TableCopy:
-    """One table of the copy. `lock` is held while it changes, and while a reader begins."""
-
-    def __init__(self, table: Table, absent: Collection[int]) -> None:
-        self.table = table
-        self.name = name_in_copy(table)
-        self.columns = {
-            column.id: kind
-            for column in table.columns
-            if column.id not in absent and (kind := type_in_copy(column)) is not None
-        }
-        self.key = [part.column_id for part in table.indexes[0].columns]
-        if not all(column in self.columns for column in self.key):
-            raise NotCopiedError(f"the key of table {table.name}", "a type that is not in the copy")
-        self.feed: Feed | None = None
-        """None until it is built."""
-        self.recent = RecentChanges(Timestamp(0))
-        self.rows = 0
-        self.lock = asyncio.Lock()
-        self.asked_at = 0.0
-        from shardforge.storage.rowcolumns import RowColumns  # see `_load_libraries`
-
-        self.reader = RowColumns(table.layouts, list(self.columns), missing_values(table))
-        self._key_reader = RowColumns(table.layouts, self.key, missing_values(table))
-
-    def holds(self, table: Table) -> bool:
-        """Whether it has all of the table's columns that it could have."""
-        return all(column.id in self.columns or type_in_copy(column) is None for column in table.columns)
-
-    def create(self) -> str:
-        """The statement that makes it anew, empty."""
-        columns = ", ".join(f"c{column} {kind}" for column, kind in self.columns.items())
-        return f"CREATE OR REPLACE TABLE {self.name} ({columns})"
-
-    def values(self, columns: Sequence[int]) -> str:
-        """Columns of a block of rows as the copy has them."""
-        return ", ".join(self._value(column) for column in columns)
-
-    def _value(self, column: int) -> str:
-        kind, name = self.columns[column], f"c{column}"
-        type_oid = next(c.type_oid for c in self.table.columns if c.id == column)
-        if type_oid == oids.BPCHAR:
-            return f"rtrim({name}, ' ')"
-        return f"{name}::{kind}"
-
-    def block(self, rows: Sequence[bytes]) -> pa.Table:
-        """Rows as they go into the copy."""
-        import pyarrow as pa
-
-        return pa.table(self.reader.read(rows), [f"c{column}" for column in self.columns])
-
-    def key_block(self, rows: Sequence[bytes]) -> pa.Table:
-        """The keys of rows that leave it."""
-        import pyarrow as pa
-
-        return pa.table(self._key_reader.read(rows), [f"c{column}" for column in self.key])
-
-
 class ColumnarCopy:
     """One serving term's. `directory` None: in memory."""
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        catalog: CatalogStore,
         blocking: Blocking,
         clock: Clock,
         config: ColumnsConfig,
@@ -129,7 +73,8 @@ class ColumnarCopy:
         self.rows_min = config.rows_min
         self.lacks_space = spill.lacks_space
         self._spill = spill
-        self._coordinator = coordinator
+        self._catalog = catalog
+        self._coordinator = catalog.coordinator
         self._blocking = blocking
         self._clock = clock
         self._config = config
@@ -138,6 +83,7 @@ class ColumnarCopy:
         self._opening = asyncio.Lock()
         self._loaded = False
         self._copies: dict[int, TableCopy] = {}
+        self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._absent: dict[int, set[int]] = {}
         """Columns with values that DuckDB cannot hold."""
         self._running = asyncio.Semaphore(QUERIES_MAX)
@@ -158,9 +104,10 @@ class ColumnarCopy:
 
     async def _empty(self) -> None:
         """Give back the memory and the disk space."""
-        for copy in self._copies.values():
-            self._release(copy)
-        self._copies.clear()
+        while self._copies:
+            number = next(iter(self._copies))
+            async with self._lock(number):
+                self._release(number)
         async with self._opening:
             database, self._database = self._database, None
             if database is not None:
@@ -180,7 +127,7 @@ class ColumnarCopy:
     def has(self, table: Table) -> bool:
         """Whether a table is there."""
         copy = self._copies.get(number_of(table))
-        return copy is not None and copy.feed is not None
+        return copy is not None and copy.changes is not None
 
     def prepare(self, table: Table) -> None:
         """Begin to copy a table, unless it is there."""
@@ -203,13 +150,22 @@ class ColumnarCopy:
 
         try:
             await self._open()
-            copy = self._copy_of(table)
-            async with copy.lock:
-                if copy.feed is None:
+            async with self._lock(number_of(table)):
+                copy = self._copy_of(table)
+                if copy.changes is None:
                     copy.asked_at = self._now()
-                    await self._build(copy, await self._coordinator.oracle.next())
+                    at = await self._while_defined(copy)
+                    if at is None:
+                        self._release(number_of(table))
+                    else:
+                        await self._build(copy, at)
         except (DatabaseError, NotCopiedError, duckdb.Error) as error:
             log.info("table %s was not copied to columns: %s", table.name, error)
+
+    async def _while_defined(self, copy: TableCopy) -> Timestamp | None:
+        """A timestamp for work that holds no lock on the table; None: it is not defined as the copy has it."""
+        at = await self._coordinator.oracle.next()  # first: rows up to it have no newer definition than is seen next
+        return at if any(map(copy.holds, self._catalog.tables_by(copy.table.id))) else None
 
     # ---- reading ---------------------------------------------------------------------------------
 
@@ -253,10 +209,10 @@ class ColumnarCopy:
             await self._prepared(tables)
         async with AsyncExitStack() as locks:
             copies = []
-            for table in sorted(tables, key=lambda table: number_of(table)):
+            for table in sorted(tables, key=number_of):
+                await locks.enter_async_context(self._lock(number_of(table)))
                 copy = self._copy_of(table)
-                await locks.enter_async_context(copy.lock)
-                if copy.feed is None:
+                if copy.changes is None:
                     await self._build(copy, fixed or await self._coordinator.oracle.next())
                 copy.asked_at = self._now()
                 copies.append(copy)
@@ -273,14 +229,17 @@ class ColumnarCopy:
                     transaction.reads.spans += [[start, end] for start, end in space.whole()]
             return await self._finished(partial(_begin, database, [copy.name for copy in copies], overlays))
 
+    def _lock(self, number: int) -> asyncio.Lock:
+        """Held while a table of the copy is made, changed or given up, and while a reader of it begins."""
+        return self._locks.setdefault(number, asyncio.Lock())
+
     def _copy_of(self, table: Table) -> TableCopy:
         number = number_of(table)
         found = self._copies.get(number)
         if found is not None and found.holds(table):
             return found
+        self._release(number)
         made = self._copies[number] = TableCopy(table, self._absent.get(number, ()))
-        if found is not None:
-            self._release(found)
         return made
 
     async def _finished(self, call: Callable[[], T]) -> T:
@@ -329,9 +288,9 @@ class ColumnarCopy:
         """Fill a table of the copy from rows as of a timestamp, and follow them from there on."""
         began, coordinator = self._now(), self._coordinator
         space = IndexSpace(copy.table, copy.table.indexes[0])
-        feed = Feed(coordinator, space.whole(), space.owner(), since)
         database = await self._open()
         cursor = database.cursor()
+        changes = NetChanges(coordinator, space.whole(), space.owner(), since)
         try:
             await self._finished(partial(_execute, cursor, f"BEGIN; {copy.create()}"))
             copy.rows = 0
@@ -341,12 +300,13 @@ class ColumnarCopy:
             if self._database is not database:
                 raise NotCopiedError("the copy was given up meanwhile")
         except BaseException:
-            feed.close()
-            self._copies.pop(copy.table.storage_id or copy.table.id, None)
+            changes.close()
+            self._release(number_of(copy.table))
             raise
+        else:
+            copy.changes, copy.recent = changes, RecentChanges(since)
         finally:
             await self._blocking.run(cursor.close)
-        copy.feed, copy.recent = feed, RecentChanges(since)
         log.info(
             "%d rows of table %s were copied to columns in %.1f s", copy.rows, copy.table.name, self._now() - began
         )
@@ -374,7 +334,7 @@ class ColumnarCopy:
 
     async def _insert(self, copy: TableCopy, rows: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
         try:
-            await self._finished(partial(_insert, copy, rows, cursor))
+            await self._finished(partial(copy.insert, rows, cursor))
         except Exception as error:
             self._give_up(copy, error)
             raise
@@ -400,25 +360,22 @@ class ColumnarCopy:
 
     async def _fold(self, copy: TableCopy, at: Timestamp) -> Timestamp:
         """Bring a table of the copy to a timestamp, unless it is there or further: where it is then."""
-        feed = copy.feed
-        assert feed is not None, "it was built"
-        if feed.position >= at:
-            return feed.position
-        changes = await net_changes(feed, at)
-        old = [before for _, before, _ in changes if before is not None]
-        new = [after for _, _, after in changes if after is not None]
-        if not changes:
-            return at
-        try:
-            await self._write(partial(_replace, copy, old, new))
-        except BaseException as error:
-            self._copies.pop(copy.table.storage_id or copy.table.id, None)  # it is between two states
-            self._release(copy)
-            self._give_up(copy, error)
-            raise
-        copy.rows += len(new) - len(old)
-        copy.recent.note(at, [key for key, _, _ in changes])
-        return at
+        changes = copy.changes
+        assert changes is not None, "it was built"
+        if changes.since >= at:
+            return changes.since
+        found = await changes.up_to(at)
+        if found.old or found.new:
+            try:
+                await self._write(partial(copy.replace, found.old, found.new))
+            except BaseException as error:
+                self._release(number_of(copy.table))  # it is between two states
+                self._give_up(copy, error)
+                raise
+        changes.taken()
+        copy.rows += len(found.new) - len(found.old)
+        copy.recent.note(changes.since, found.keys)
+        return changes.since
 
     async def _keep(self) -> None:
         """Fold tables that are not asked for, and let those go that nobody has asked for."""
@@ -429,28 +386,32 @@ class ColumnarCopy:
             if self.lacks_space() and self._database is not None:
                 log.info("the columnar copy is given up, because the disk is nearly full")
                 await self._empty()
-            for number, copy in list(self._copies.items()):
-                if copy.lock.locked() or copy.feed is None:
+            for number in list(self._copies):
+                if self._lock(number).locked():
                     continue
-                async with copy.lock:
+                async with self._lock(number):
                     try:
-                        if self._now() - copy.asked_at > IDLE_SECONDS:
-                            self._copies.pop(number, None)
-                            self._release(copy)
-                            await self._write(partial(_execute, sql=f"DROP TABLE IF EXISTS {copy.name}"))
-                        else:
-                            await self._fold(copy, await self._coordinator.oracle.next())
+                        await self._keep_table(number)
                     except (DatabaseError, NotCopiedError, duckdb.Error) as error:
-                        log.info("table %s left the columnar copy: %s", copy.table.name, error)
-                        self._copies.pop(number, None)
-                        self._release(copy)
+                        log.info("table %d left the columnar copy: %s", number, error)
+                        self._release(number)
 
-    @staticmethod
-    def _release(copy: TableCopy) -> None:
-        """Let go of old versions of the table's rows."""
-        feed, copy.feed = copy.feed, None
-        if feed is not None:
-            feed.close()
+    async def _keep_table(self, number: int) -> None:
+        copy = self._copies.get(number)
+        if copy is None or copy.changes is None:
+            return
+        at = await self._while_defined(copy)
+        if at is not None and self._now() - copy.asked_at <= IDLE_SECONDS:
+            await self._fold(copy, at)
+        else:
+            self._release(number)
+            await self._write(partial(_execute, sql=f"DROP TABLE IF EXISTS {copy.name}"))
+
+    def _release(self, number: int) -> None:
+        """Give a table up, and let go of old versions of its rows."""
+        copy = self._copies.pop(number, None)
+        if copy is not None and copy.changes is not None:
+            copy.changes.close()
 
     def _now(self) -> float:
         return self._clock.monotonic_ns() / 1e9
@@ -514,23 +475,6 @@ def _remove(database: duckdb.DuckDBPyConnection, directory: Path | None) -> None
 
 def _execute(cursor: duckdb.DuckDBPyConnection, sql: str) -> None:
     cursor.execute(sql)
-
-
-def _insert(copy: TableCopy, rows: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-    cursor.register("block", copy.block(rows))
-    cursor.execute(f"INSERT INTO {copy.name} SELECT {copy.values(list(copy.columns))} FROM block")
-    cursor.unregister("block")
-
-
-def _replace(copy: TableCopy, old: Sequence[bytes], new: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-    if old:
-        cursor.register("gone", copy.key_block(old))
-        same = " AND ".join(f"{copy.name}.c{column} = gone.c{column}" for column in copy.key)
-        gone = f"(SELECT {', '.join(f'{copy.values([c])} c{c}' for c in copy.key)} FROM gone)"
-        cursor.execute(f"DELETE FROM {copy.name} USING {gone} gone WHERE {same}")
-        cursor.unregister("gone")
-    if new:
-        _insert(copy, new, cursor)
 
 
 def _begin(

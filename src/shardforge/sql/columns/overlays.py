@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     import duckdb
     import pyarrow as pa
 
-    from shardforge.sql.columns.copy import TableCopy
+    from shardforge.sql.columns.table_copy import TableCopy
 
 ROWS_MAX: Final = 5_000
 """Each row that a transaction sees otherwise is looked up; of more, the row engine reads the table."""
@@ -45,7 +45,8 @@ class RecentChanges:
 
     def note(self, until: Timestamp, keys: Sequence[bytes]) -> None:
         """These keys have changed up to a timestamp."""
-        self._folds.append((until, keys))
+        if keys:
+            self._folds.append((until, keys))
         self._count += len(keys)
         while self._count > RECENT_MAX:
             self._since, forgotten = self._folds.popleft()

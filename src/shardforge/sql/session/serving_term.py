@@ -31,11 +31,11 @@ from shardforge.txn.store import NeighboursOf, Store, store_of
 
 
 def _columnar(
-    store: Store, config: Config, clock: Clock, blocking: Blocking, telemetry: Telemetry, spill: SpillSpace
+    catalog: CatalogStore, config: Config, clock: Clock, blocking: Blocking, telemetry: Telemetry, spill: SpillSpace
 ) -> ColumnarQueries:
     """Who answers large queries. Nothing is loaded or copied before there is one."""
     directory = None if spill.directory is None else spill.directory / "columns"
-    copy = ColumnarCopy(store.coordinator, blocking, clock, config.columns, directory, spill)
+    copy = ColumnarCopy(catalog, blocking, clock, config.columns, directory, spill)
     return ColumnarQueries(copy, telemetry)
 
 
@@ -100,7 +100,7 @@ class ServingTerm:
             # Sessions that go on at the next leader keep their numbers, so each leadership begins elsewhere.
             next_process_id=1 + catalog.term % (FOLLOWER_PROCESS_IDS // 2),
             spill=spill,
-            columnar=_columnar(store, config, clock, blocking, telemetry, spill) if config.columns.enabled else None,
+            columnar=_columnar(catalog, config, clock, blocking, telemetry, spill) if config.columns.enabled else None,
             workers=Workers(blocking, None if spill.directory is None else spill.directory / "bulk"),
         )
         return cls(store, instance, catalog.purge_forever(clock))
