@@ -6,6 +6,9 @@ PLAIN   := .venv
 FAST    := .venv-compiled
 BIN     := $(PLAIN)/bin
 READY   := $(PLAIN)/.ready
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+LOCK    := $(BIN)/pip-compile pyproject.toml --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
+  --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 # Tests that only compute run beside those of real processes, which often wait, and give way to them.
@@ -23,17 +26,22 @@ cluster: $(RUNS)/.ready  ## three nodes on this machine with sample data, until 
 
 setup: $(READY)  ## the virtual environment with everything pinned, and the package as its source stands
 
-$(READY): requirements.lock pyproject.toml
+# What a node and its build need, which takes half as long to install as all that the tests need.
+$(PLAIN)/.runs: requirements-run.lock
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed") if sys.version_info < (3, 11) else None'
 	test -x $(BIN)/python || $(PYTHON) -m venv --clear $(PLAIN)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.lock
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
-	touch $(READY)
+	$(INSTALL) --no-compile --require-hashes -r requirements-run.lock
+	touch $@
+
+$(READY): $(PLAIN)/.runs requirements.lock pyproject.toml
+	$(INSTALL) --no-compile --require-hashes -r requirements.lock
+	$(INSTALL) --no-deps --no-build-isolation --editable .
+	touch $@
 
 compiled: $(FAST)/.ready  ## the package as people install it, in an environment that shares the libraries of the other
 	$(FAST)/bin/shardforge version
 
-$(FAST)/.ready: $(READY) $(SOURCES)
+$(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
 	rm -rf build/wheel
 	$(BIN)/hatchling build --target wheel --directory build/wheel
 	$(BIN)/python -m venv --clear --without-pip $(FAST)
@@ -42,7 +50,7 @@ $(FAST)/.ready: $(READY) $(SOURCES)
 	$(BIN)/python -m pip --python $(FAST) install --quiet --disable-pip-version-check --no-deps build/wheel/*.whl
 	touch $(FAST)/.ready
 
-wheel: $(READY)  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
+wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
 
 test: check $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores
@@ -60,51 +68,51 @@ types: $(READY)
 layers: $(READY)
 	$(BIN)/lint-imports
 
-unit: $(TESTED)/.ready  ## T=path runs a part
+unit: $(READY) $(TESTED)/.ready  ## T=path runs a part
 	$(PYTEST) -m "not e2e$(if $(QUICK), and not slow)" $(T)
 
-faults: $(TESTED)/.ready  ## simulated clusters under every fault
+faults: $(READY) $(TESTED)/.ready  ## simulated clusters under every fault
 	$(PYTEST) tests/sim/test_simulation.py
 
-reshaping: $(TESTED)/.ready  ## simulated clusters whose members and shards change all the time
+reshaping: $(READY) $(TESTED)/.ready  ## simulated clusters whose members and shards change all the time
 	$(PYTEST) tests/sim --ignore tests/sim/test_simulation.py
 
-e2e: $(RUNS)/.ready  ## real processes of the compiled build, real drivers
+e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
 	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/test_compiled_build.py
 
-bench: $(RUNS)/.ready  ## one node beside PostgreSQL, three beside synchronous standbys and etcd; about 45 minutes
+bench: $(READY) $(RUNS)/.ready  ## one node beside PostgreSQL, three beside synchronous standbys and etcd; about 45 minutes
 	$(RUNS)/bin/python -m bench.versus_postgres
 	$(RUNS)/bin/python -m bench.cluster
 
-bench-quick: $(RUNS)/.ready
+bench-quick: $(READY) $(RUNS)/.ready
 	$(RUNS)/bin/python -m bench.versus_postgres --seconds 5
 	$(RUNS)/bin/python -m bench.cluster --quick
 
-bench-steady: $(RUNS)/.ready  ## three nodes at rest, then ten minutes of full load: processor time, memory, elections
+bench-steady: $(READY) $(RUNS)/.ready  ## three nodes at rest, then ten minutes of full load: processor time, memory, elections
 	$(RUNS)/bin/python -m bench.steady
 
-bench-tpcc: $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
+bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
 	$(RUNS)/bin/python -m bench.tpcc
 
-kill-soak: $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
+kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.kill_harness --kills 200
 
-chaos-soak: $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 15 minutes
+chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.chaos_harness --nodes 4 --rounds 100
 
-spread-soak: $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
+spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
 	timeout 1800 $(RUNS)/bin/python -m tests.e2e.spread_harness --kills 2
 
-failover-soak: $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
+failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.failover_harness --kills 50
 
 sim: $(READY)  ## a simulated cluster under faults: every workload, ten seeds
 	$(BIN)/shardforge sim --runs 10
 
-sim-soak: $(TESTED)/.ready  ## thousands of seeds; about an hour
+sim-soak: $(READY) $(TESTED)/.ready  ## thousands of seeds; about an hour
 	SIM_SEEDS=5000 $(PYTEST) tests/sim
 
-fuzz: $(TESTED)/.ready  ## more examples for the parsers of bytes
+fuzz: $(READY) $(TESTED)/.ready  ## more examples for the parsers of bytes
 	HYPOTHESIS_PROFILE=soak $(PYTEST) tests/property tests/e2e/test_wire_fuzz.py
 
 proto: $(READY)  ## after a change of proto/database.proto
@@ -112,8 +120,9 @@ proto: $(READY)  ## after a change of proto/database.proto
 	  --grpc_python_out=src shardforge/v1/database.proto
 
 lock: $(READY)  ## after a change of dependencies
-	$(BIN)/pip-compile --quiet --generate-hashes --extra dev --allow-unsafe --strip-extras --no-emit-index-url \
-	  --no-emit-find-links --no-emit-trusted-host --no-header --output-file requirements.lock pyproject.toml
+	$(LOCK) --extra build --extra dev --output-file requirements.lock
+	cp requirements.lock requirements-run.lock  # so that both pin the same versions
+	$(LOCK) --extra build --output-file requirements-run.lock
 
 clean:
 	rm -rf $(PLAIN) $(FAST) build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

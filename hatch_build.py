@@ -9,6 +9,7 @@ Invariant: a compiled module behaves as its source does; the tests pass in both 
 from __future__ import annotations
 
 import contextlib
+import gc
 import hashlib
 import io
 import os
@@ -89,8 +90,17 @@ MYPYC: Final = "mypy==2.4.1"
 FLAGS: Final = ("-O1", "-g0", "-w", "-fPIC", "-fwrapv", "-DNDEBUG", "-fvisibility=hidden")
 """Names that are hidden are reached directly by the library's other files, not through its table of symbols."""
 
+SKIPPED_PASSES: Final = (
+    "branch-count-reg compare-elim cprop-registers dce dse forward-propagate if-conversion if-conversion2 "
+    "inline-functions-called-once ipa-modref ipa-profile ipa-pure-const ipa-reference move-loop-invariants "
+    "shrink-wrap split-wide-types ssa-backprop ssa-phiopt thread-jumps tree-bit-ccp tree-builtin-call-dce tree-ccp "
+    "tree-ch tree-copy-prop tree-dominator-opts tree-dse tree-forwprop tree-fre tree-loop-optimize tree-phiprop "
+    "tree-pta tree-reassoc tree-sink tree-slsr tree-sra"
+)
+"""Of GCC. They take two fifths of its time, and find next to nothing in mypyc's C, which is a row of calls."""
+
 CHUNK_BYTES_MAX: Final = 1_500_000
-"""Of C that the compiler takes at once: each run reads the same headers first, and an edit repeats a whole chunk."""
+"""Of C that the compiler takes at once. An edit repeats a whole chunk."""
 
 
 class CompiledBuildHook(BuildHookInterface[Any]):
@@ -106,7 +116,7 @@ class CompiledBuildHook(BuildHookInterface[Any]):
             return
         problem = why_no_compiler()
         if problem is None:
-            self.app.display_info(f"Compiling {len(modules())} modules on {os.cpu_count()} cores: a few minutes.")
+            self.app.display_info(f"Compiling {len(modules())} modules on {os.cpu_count()} cores: a minute or two.")
             try:
                 made = compile_modules(Path(self.root, "build", "compiled", sysconfig.get_config_var("SOABI")))
             except Exception as error:  # noqa: BLE001 - a plain build is better than none
@@ -127,15 +137,27 @@ def why_no_compiler() -> str | None:
     compiler = _compiler()
     if not compiler or shutil.which(compiler[0]) is None:
         return "there is no C compiler."
-    with tempfile.TemporaryDirectory() as folder:
-        command = [*_linker(), "-fPIC", *_python_headers(), "-x", "c", "-", "-o", str(Path(folder, "probe"))]
-        probe = "#include <Python.h>\nint probe(void) { return PY_MAJOR_VERSION; }\n"
-        tried = subprocess.run(command, input=probe, capture_output=True, text=True, check=False)
+    tried = _probe([])
     if tried.returncode == 0:
         return None
     if "Python.h" in tried.stderr:
         return "Python's headers are missing (Debian: python3-dev)."
     return f"{compiler[0]} makes no shared library."
+
+
+def _probe(flags: list[str]) -> subprocess.CompletedProcess[str]:
+    """Try to make the smallest extension."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = [*_linker(), "-fPIC", *flags, *_python_headers(), "-x", "c", "-", "-o", str(Path(folder, "probe"))]
+        probe = "#include <Python.h>\nint probe(void) { return PY_MAJOR_VERSION; }\n"
+        return subprocess.run(command, input=probe, capture_output=True, text=True, check=False)
+
+
+def _fewer_passes() -> list[str]:
+    """The flags with which GCC does less; none for a compiler that does not know them."""
+    flags = [f"-fno-{name}" for name in SKIPPED_PASSES.split()]
+    flags += ["-fira-algorithm=priority", "-ftrack-macro-expansion=0", "-pipe"]
+    return flags if _probe(flags).returncode == 0 else []
 
 
 def _compiler() -> list[str]:
@@ -223,12 +245,19 @@ def _make_library(folder: Path, library: Path) -> None:
         except SystemExit as error:
             errors = [line for line in said.getvalue().splitlines() if ": error: " in line]
             raise RuntimeError(errors[0] if errors else said.getvalue()) from error
+    gc.freeze()  # collecting what mypy has left would take seconds at the end of the process
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
+    generated = [source for source in main.sources if Path(source).name.startswith("__native")]
+    runtime = [source for source in main.sources if source not in generated]
+    passes = _fewer_passes()
+    of_doors = [*_linker(), *objects.precompiled("Python.h", [], "")]
+    of_modules = [*_compiler(), "-c", *passes, *objects.precompiled(f"__native_internal_{PACKAGE}.h", passes, headers)]
     library.mkdir()
     with ThreadPoolExecutor(os.cpu_count()) as workers:
-        parts = [workers.submit(objects.make, [*_compiler(), "-c"], chunk, headers) for chunk in _chunks(main.sources)]
-        made = {door.name: workers.submit(objects.make, _linker(), door.sources, "") for door in doors}
+        parts = [workers.submit(objects.make, [*_compiler(), "-c"], runtime, headers)]
+        parts += [workers.submit(objects.make, of_modules, chunk, headers) for chunk in _chunks(generated)]
+        made = {door.name: workers.submit(objects.make, of_doors, door.sources, "") for door in doors}
         command = [*_linker(), *(str(part.result()) for part in parts), "-o", str(_place(library, main.name))]
         subprocess.run(command, check=True)
         for name, door in made.items():
@@ -262,6 +291,16 @@ class Objects:
         self._used: set[Path] = set()
         folder.mkdir(exist_ok=True)
 
+    def precompiled(self, header: str, flags: list[str], headers: str) -> list[str]:
+        """The flags with which the compiler reads a header in a tenth of the time. `headers`: the text behind it."""
+        name = hashlib.sha256(repr((header, _compiler(), flags, self._flags, headers)).encode()).hexdigest()
+        source, made = self._folder / f"{name}.h", self._folder / f"{name}.h.gch"
+        self._used |= {source, made}
+        if not made.exists():
+            source.write_text(f"#include <{header}>\n", encoding="ascii")
+            self._run([*_compiler(), *flags, *self._flags, "-x", "c-header", str(source)], "", made)
+        return ["-include", str(source)]
+
     def make(self, command: list[str], sources: list[str], headers: str) -> Path:
         """What `command` makes of `sources`, as if they were one file."""
         read = hashlib.sha256(repr((command, self._flags, headers)).encode())
@@ -271,11 +310,14 @@ class Objects:
         self._used.add(made)
         if not made.exists():
             text = "".join(f'#include "{Path(source).resolve()}"\n' for source in sources)
-            unfinished = made.with_suffix(".new")
-            whole = [*command, *self._flags, "-x", "c", "-", "-o", str(unfinished)]
-            subprocess.run(whole, input=text, text=True, check=True)
-            unfinished.rename(made)
+            self._run([*command, *self._flags, "-x", "c", "-"], text, made)
         return made
+
+    @staticmethod
+    def _run(command: list[str], text: str, made: Path) -> None:
+        unfinished = made.with_suffix(".new")
+        subprocess.run([*command, "-o", str(unfinished)], input=text, text=True, check=True)
+        unfinished.rename(made)
 
     def forget_others(self) -> None:
         """Remove what this build did not use."""

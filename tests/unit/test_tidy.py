@@ -222,10 +222,11 @@ def test_no_paths_of_one_machine() -> None:
         assert not machine.search(file.read_text(encoding="utf-8")), file
 
 
-def test_the_lock_names_no_host() -> None:
-    lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
-    assert "://" not in lock
-    assert "--hash=sha256:" in lock
+def test_the_locks_name_no_host_and_pin_the_same_versions() -> None:
+    whole, run = ((ROOT / name).read_text(encoding="utf-8") for name in ("requirements.lock", "requirements-run.lock"))
+    assert "://" not in whole + run
+    assert "--hash=sha256:" in run
+    assert {line for line in run.splitlines() if "#" not in line} < set(whole.splitlines())
 
 
 def test_restores_renumber_each_field_that_names_an_object() -> None:
