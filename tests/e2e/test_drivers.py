@@ -122,8 +122,19 @@ def test_a_statement_that_only_computes_is_cancelled_and_timed_out(server: Serve
         timer.join()
         with pytest.raises(psycopg.errors.QueryCanceled, match="user request"):
             connection.execute(f"{busy} WHERE pg_cancel_backend(pg_backend_pid())")
-        connection.execute("SELECT pg_cancel_backend(pg_backend_pid())")
+        with pytest.raises(psycopg.errors.QueryCanceled, match="user request"):
+            connection.execute("SELECT pg_cancel_backend(pg_backend_pid())")
         assert connection.execute("SELECT 1").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("prepare", [False, True])
+@pytest.mark.parametrize("before", ["0", "pg_sleep(0.01)"])
+def test_a_session_that_ends_itself_gets_no_result(server: ServerProcess, before: str, prepare: bool) -> None:
+    with server.connect() as connection:
+        with pytest.raises(psycopg.errors.AdminShutdown) as ended:
+            connection.execute(f"SELECT {before}, pg_terminate_backend(pg_backend_pid())", prepare=prepare)
+        assert ended.value.diag.severity == "FATAL"
+        assert connection.closed
 
 
 def test_errors_carry_their_fields(server: ServerProcess) -> None:

@@ -288,6 +288,9 @@ class Conversation:
             return True
         if self._connection.lost:
             raise Closed  # it failed because the client has gone, or there is nobody to tell
+        terminated = self._connection.terminated
+        if terminated is not None and terminated is self._connection.cancel_reason and failure.sqlstate == "57P01":
+            raise terminated  # the client is told once, as FATAL
         await self._failed(failure)
         if isinstance(failure, OutOfStepError):
             raise NetworkError("terminating connection because protocol synchronization was lost", "08P01") from failure

@@ -136,18 +136,23 @@ def _check_interrupts(session: Any, pid: int, verb: str, what: str) -> None:
 
 @implements("pg_cancel_backend", context=True)
 def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
-    """Cancel another session's statement."""
+    """Cancel a session's statement."""
     _check_interrupts(context.session, pid, "cancel", "query")
+    if pid == context.session.process_id:
+        raise QueryError("canceling statement due to user request", "57014")
     return bool(context.session.instance.interrupt(pid, terminate=False))
 
 
 @implements("pg_terminate_backend", context=True)
 def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> bool:
-    """End another session; waiting for its end is not offered, so a timeout must be 0."""
+    """End a session; waiting for its end is not offered, so a timeout must be 0."""
     _check_interrupts(context.session, pid, "terminate", "process")
     if timeout_ms != 0:
         raise QueryError("a timeout for pg_terminate_backend is not supported", "0A000")
-    return bool(context.session.instance.interrupt(pid, terminate=True))
+    ended = bool(context.session.instance.interrupt(pid, terminate=True))
+    if ended and pid == context.session.process_id:  # the statement might never wait again, and would succeed
+        raise QueryError("terminating connection due to administrator command", "57P01")
+    return ended
 
 
 @implements("pg_blocking_pids", context=True)
