@@ -82,10 +82,10 @@ def from_numeric(amount: Decimal) -> int:
     if not amount.is_finite():
         word = "NaN" if amount.is_nan() else "infinity"
         raise QueryError(f"cannot convert {word} to bigint", "0A000")
-    cents = int(rescaled(amount, 2).scaleb(2))
-    if cents not in CENTS:
+    cents = rescaled(amount, 2).scaleb(2)
+    if not CENTS.start <= cents < CENTS.stop:
         raise QueryError("bigint out of range", "22003")
-    return cents
+    return int(cents)
 
 
 implements("cash_numeric")(lambda cents: Decimal(cents).scaleb(-2))

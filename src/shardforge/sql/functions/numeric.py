@@ -8,12 +8,12 @@ Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (select_div_scale and the
 from __future__ import annotations
 
 import math
-from decimal import ROUND_DOWN, Context, Decimal
-from functools import lru_cache
+from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.math import division_by_zero, out_of_range
+from shardforge.sql.functions.numeric_steps import DIVIDED_AT_ONCE, divided, gcd, precision
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import (
@@ -86,13 +86,12 @@ def divide_to_scale(a: Decimal, b: Decimal, scale: int) -> Decimal:
     """a / b rounded once to `scale` digits, ties away from zero. b is not zero."""
     digits = a.adjusted() - b.adjusted() + scale + 3
     # Truncation keeps the digit that decides the rounding, so that it happens once.
-    result = rescaled(_truncating(max(digits, 3)).divide(a, b), scale)
+    if digits < DIVIDED_AT_ONCE and a.adjusted() < DIVIDED_AT_ONCE:
+        truncated = precision(max(digits, 3), ROUND_DOWN).divide(a, b)
+    else:
+        truncated = divided(a.scaleb(scale + 1, EXACT), b)[0].scaleb(-scale - 1, EXACT)
+    result = rescaled(truncated, scale)
     return result if result.adjusted() < 100_000 else checked(result)
-
-
-@lru_cache(maxsize=512)
-def _truncating(digits: int) -> Context:
-    return Context(prec=digits, rounding=ROUND_DOWN, Emax=EXACT.Emax, Emin=EXACT.Emin, traps=[])
 
 
 def _divide_special(a: Decimal, b: Decimal) -> Decimal | None:
@@ -129,7 +128,7 @@ def numeric_div_trunc(a: Decimal, b: Decimal) -> Decimal:
         special = _divide_special(a, b)
         assert special is not None
         return special
-    return checked(EXACT.divide_int(a, b))
+    return checked(divided(a, b)[0])
 
 
 @implements("numeric_mod")
@@ -145,7 +144,7 @@ def numeric_mod(a: Decimal, b: Decimal) -> Decimal:
         return a
     if not b:
         raise division_by_zero()
-    return rescaled(EXACT.remainder(a, b), max(scale_of(a), scale_of(b)))
+    return rescaled(divided(a, b)[1], max(scale_of(a), scale_of(b)))
 
 
 # ---------------------------------------------------------------- one operand
@@ -246,18 +245,14 @@ def numeric_trim_scale(a: Decimal) -> Decimal:
 # ---------------------------------------------------------------- integers in disguise
 
 
-def _aligned(a: Decimal, b: Decimal) -> tuple[int, int, int]:
-    scale = max(scale_of(a), scale_of(b))
-    return int(a.scaleb(scale, context=EXACT)), int(b.scaleb(scale, context=EXACT)), scale
-
-
 @implements("numeric_gcd")
 def numeric_gcd(a: Decimal, b: Decimal) -> Decimal:
     """The greatest number that divides both a whole number of times."""
     if not (a.is_finite() and b.is_finite()):
         return NAN
-    left, right, scale = _aligned(a, b)
-    return checked(Decimal(math.gcd(left, right)).scaleb(-scale, context=EXACT))
+    scale = max(scale_of(a), scale_of(b))
+    found = gcd(a.copy_abs().scaleb(scale, EXACT), b.copy_abs().scaleb(scale, EXACT))
+    return rescaled(found.scaleb(-scale, EXACT), scale)
 
 
 @implements("numeric_lcm")
@@ -265,8 +260,10 @@ def numeric_lcm(a: Decimal, b: Decimal) -> Decimal:
     """The least positive number that both divide."""
     if not (a.is_finite() and b.is_finite()):
         return NAN
-    left, right, scale = _aligned(a, b)
-    return checked(Decimal(math.lcm(left, right)).scaleb(-scale, context=EXACT))
+    common = numeric_gcd(a, b)
+    if not common:
+        return common
+    return checked(rescaled(_multiply(divided(a, common)[0], b).copy_abs(), scale_of(common)))
 
 
 @implements("numeric_fac")
@@ -307,7 +304,7 @@ def width_bucket_numeric(operand: Decimal, low: Decimal, high: Decimal, count: i
             raise out_of_range("integer")
         return count + 1
     offset, width = _subtract(operand, low).copy_abs(), _subtract(high, low).copy_abs()
-    return int(EXACT.divide_int(_multiply(offset, Decimal(count)), width)) + 1
+    return int(divided(_multiply(offset, Decimal(count)), width)[0]) + 1
 
 
 # ---------------------------------------------------------------- conversions

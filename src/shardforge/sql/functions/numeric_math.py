@@ -8,9 +8,10 @@ power_var, power_var_int and their callers).
 from __future__ import annotations
 
 import math
-from decimal import ROUND_HALF_EVEN, Context, Decimal
+from decimal import Context, Decimal
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions import numeric_steps as steps
 from shardforge.sql.functions.math import division_by_zero
 from shardforge.sql.functions.numeric import (
     DISPLAY_SCALE_MAX,
@@ -35,13 +36,13 @@ from shardforge.sql.types.numeric import (
 _RESULT_SCALE_MAX = 2 * DISPLAY_SCALE_MAX
 _LOG10_E = 0.434294481903252
 _GUARD_DIGITS = 20
+_EXPONENT_MAX = 3 * _RESULT_SCALE_MAX
+"""exp_var refuses arguments from here on."""
 
 
 def _context(digits: int) -> Context:
     """Working precision: the digits wanted and enough more that rounding twice is rounding once."""
-    return Context(
-        prec=max(digits, 1) + _GUARD_DIGITS, rounding=ROUND_HALF_EVEN, Emax=EXACT.Emax, Emin=EXACT.Emin, traps=[]
-    )
+    return steps.precision(max(digits, 1) + _GUARD_DIGITS)
 
 
 def _scale(wanted: int, *operands: Decimal) -> int:
@@ -100,7 +101,7 @@ def square_root(value: Decimal, scale: int) -> Decimal:
     if not value:
         return rescaled(ZERO, scale)
     digits = value.adjusted() // 2 + 1 + scale
-    return checked(rescaled(_context(digits).sqrt(value), scale))
+    return checked(rescaled(steps.sqrt(_context(digits), value), scale))
 
 
 @implements("numeric_exp")
@@ -117,11 +118,11 @@ def numeric_exp(value: Decimal) -> Decimal:
 
 def _exponential(value: Decimal, scale: int) -> Decimal:
     magnitude = float(value) * _LOG10_E
-    if magnitude > 4 * WEIGHT_MAX or magnitude >= WEIGHT_MAX:
+    if float(value) >= _EXPONENT_MAX:
         raise overflow()
     if magnitude < -scale - 1:
         return rescaled(ZERO, scale)
-    return checked(rescaled(_context(int(magnitude) + scale + 2).exp(value), scale))
+    return checked(rescaled(steps.exp(_context(int(magnitude) + scale + 2), value), scale))
 
 
 @implements("numeric_ln")
@@ -133,7 +134,7 @@ def numeric_ln(value: Decimal) -> Decimal:
     if value.is_infinite():
         return value
     scale = _scale(SIGNIFICANT_DIGITS_MIN - ln_weight(value), value)
-    return checked(rescaled(_context(scale + 8).ln(value), scale))
+    return checked(rescaled(steps.ln(_context(scale + 8), value), scale))
 
 
 @implements("numeric_log")
@@ -149,11 +150,11 @@ def numeric_log(base: Decimal, value: Decimal) -> Decimal:
         return INFINITY
     wanted = SIGNIFICANT_DIGITS_MIN - (ln_weight(value) - ln_weight(base))
     scale = _scale(wanted, base, value)
-    context = _context(scale + 16)
-    denominator = context.ln(base)
+    context = _context(scale + max(-wanted, 0) + 2 * SIGNIFICANT_DIGITS_MIN)
+    denominator = steps.ln(context, base)
     if not denominator:
         raise division_by_zero()
-    return checked(rescaled(context.divide(context.ln(value), denominator), scale))
+    return checked(rescaled(context.divide(steps.ln(context, value), denominator), scale))
 
 
 implements("log(numeric)", "log10(numeric)")(lambda value: numeric_log(Decimal(10), value))
@@ -183,7 +184,7 @@ def _power_special(base: Decimal, exponent: Decimal) -> Decimal:
     whole = exponent == exponent.to_integral_value()
     if not whole:
         raise _complex_result()
-    return -INFINITY if int(exponent) % 2 else INFINITY
+    return -INFINITY if EXACT.remainder(exponent, 2) else INFINITY
 
 
 def _complex_result() -> QueryError:
@@ -220,7 +221,7 @@ def _integer_power(base: Decimal, exponent: int) -> Decimal:
     if magnitude + 1 < -scale or magnitude + 1 < -DISPLAY_SCALE_MAX:
         return rescaled(ZERO, scale)
     digits = max(int(magnitude) + scale, 1) + len(str(abs(exponent))) + 4
-    return checked(rescaled(_context(digits).power(base, Decimal(exponent)), scale))
+    return checked(rescaled(steps.power(_context(digits), base, exponent), scale))
 
 
 def _real_power(base: Decimal, exponent: Decimal) -> Decimal:
@@ -228,17 +229,17 @@ def _real_power(base: Decimal, exponent: Decimal) -> Decimal:
         return rescaled(ZERO, SIGNIFICANT_DIGITS_MIN)
     size = base.copy_abs()
     context = _context(60)
-    logarithm = context.multiply(context.ln(size), exponent)
+    logarithm = context.multiply(steps.ln(context, size), exponent)
     estimate = float(logarithm)
-    if abs(estimate) > _RESULT_SCALE_MAX * 3.01:
+    if abs(estimate) >= _EXPONENT_MAX:
         if estimate > 0:
             raise overflow()
         return rescaled(ZERO, DISPLAY_SCALE_MAX)
     weight = estimate * _LOG10_E
     scale = _scale(SIGNIFICANT_DIGITS_MIN - int(weight), base, exponent)
-    context = _context(int(abs(weight)) + scale + abs(exponent.adjusted()) + 8)
-    result = context.exp(context.multiply(context.ln(size), exponent))
-    if base < 0 and int(exponent) % 2:
+    context = _context(int(abs(weight)) + scale + 8)
+    result = steps.exp(context, context.multiply(steps.ln(context, size), exponent))
+    if base < 0 and EXACT.remainder(exponent, 2):
         result = result.copy_negate()
     return checked(rescaled(result, scale))
 

@@ -1,0 +1,171 @@
+"""Arithmetic on numbers of thousands of digits, in steps with a breath between them.
+
+`decimal` holds the interpreter for a whole operation, and its division, root, exponential and logarithm take seconds
+for the longest numerics. Its multiplication is fast at every size, so these operations are built from products here.
+A function that takes a context returns what the context's own method would, and calls that for short numbers.
+"""
+
+from __future__ import annotations
+
+import math
+from decimal import ROUND_DOWN, ROUND_HALF_EVEN, ROUND_UP, Context, Decimal
+from functools import lru_cache
+from typing import Final
+
+from shardforge.sql.types.numeric import EXACT
+from shardforge.turns import breathe
+
+DIVIDED_AT_ONCE: Final = 1000
+"""Digits of a quotient that one step finds."""
+COMPUTED_AT_ONCE: Final = 200
+"""Up to so many digits the library finds a root, a power or a logarithm in about a millisecond."""
+_LEADING_DIGITS: Final = 300
+"""One step of `gcd` shortens its numbers by about so many digits."""
+_FIRST_DIGITS: Final = 8
+"""Newton's steps begin with so many digits from the library."""
+_GUARD_DIGITS: Final = 10
+_HALF: Final = Decimal("0.5")
+
+
+@lru_cache(maxsize=512)
+def precision(digits: int, rounding: str = ROUND_HALF_EVEN) -> Context:
+    """A context that keeps so many significant digits, at any magnitude."""
+    return Context(prec=digits, rounding=rounding, Emax=EXACT.Emax, Emin=EXACT.Emin, traps=[])
+
+
+# ---------------------------------------------------------------- exact results
+
+
+def divided(a: Decimal, b: Decimal) -> tuple[Decimal, Decimal]:
+    """The whole quotient, toward zero, and the remainder, with the sign of `a`. `b` is not zero."""
+    if a.adjusted() < DIVIDED_AT_ONCE and b.adjusted() > -DIVIDED_AT_ONCE:
+        return EXACT.divmod(a, b)
+    down = precision(DIVIDED_AT_ONCE, ROUND_DOWN)
+    quotient, rest, divisor = Decimal(0), a.copy_abs(), b.copy_abs()
+    leading = precision(DIVIDED_AT_ONCE, ROUND_UP).plus(divisor)
+    while rest >= divisor:
+        # The estimate is never too large, so the rest never becomes negative.
+        times = max(down.to_integral_value(down.divide(down.plus(rest), leading)), Decimal(1))
+        rest = EXACT.subtract(rest, EXACT.multiply(times, divisor))
+        quotient = EXACT.add(quotient, times)
+        breathe()
+    return quotient if a.is_signed() == b.is_signed() else quotient.copy_negate(), rest.copy_sign(a)
+
+
+def gcd(a: Decimal, b: Decimal) -> Decimal:
+    """The greatest common divisor of two whole numbers that are not negative, by Lehmer's algorithm."""
+    while True:
+        if a < b:
+            a, b = b, a
+        if not b:
+            return a
+        shift = a.adjusted() - 2 * _LEADING_DIGITS
+        if shift <= 0:
+            return Decimal(math.gcd(int(a), int(b)))
+        p, q, r, s = _cofactors(int(a.scaleb(-shift, EXACT)), int(b.scaleb(-shift, EXACT)))
+        if q:
+            a, b = (EXACT.fma(a, x, EXACT.multiply(b, y)).copy_abs() for x, y in ((p, q), (r, s)))
+        else:
+            a, b = b, divided(a, b)[1]
+        breathe()
+
+
+def _cofactors(x: int, y: int) -> tuple[int, int, int, int]:
+    """The matrix of Euclid's steps that halve the length of `x` and `y`. Its determinant is ±1, so it keeps any gcd."""
+    p, q, r, s = 1, 0, 0, 1
+    least = 10**_LEADING_DIGITS
+    while y > least:
+        times, rest = divmod(x, y)
+        x, y, p, q, r, s = y, rest, r, s, p - times * r, q - times * s
+    return p, q, r, s
+
+
+# ---------------------------------------------------------------- rounded results
+
+
+def _is_short(context: Context, value: Decimal) -> bool:
+    return context.prec <= COMPUTED_AT_ONCE and len(str(value)) <= COMPUTED_AT_ONCE
+
+
+def sqrt(context: Context, value: Decimal) -> Decimal:
+    """`context.sqrt(value)` of a positive value."""
+    if _is_short(context, value):
+        return context.sqrt(value)
+    digits = context.prec + _GUARD_DIGITS
+    return context.multiply(precision(digits).plus(value), _inverse_root(value, digits))
+
+
+def _inverse_root(value: Decimal, digits: int) -> Decimal:
+    """1 / sqrt(value). Each of Newton's steps doubles the digits that are right."""
+    work = precision(digits + _GUARD_DIGITS)
+    value = work.plus(value)
+    if digits <= _FIRST_DIGITS:
+        return work.divide(1, work.sqrt(value))
+    guess = _inverse_root(value, digits // 2 + 2)
+    square = work.multiply(guess, guess)
+    breathe()
+    error = work.subtract(1, work.multiply(value, square))
+    breathe()
+    found = work.fma(guess, work.multiply(error, _HALF), guess)
+    breathe()
+    return found
+
+
+def exp(context: Context, value: Decimal) -> Decimal:
+    """`context.exp(value)`: the series for a small fraction of the value, squared as often as that was halved."""
+    if _is_short(context, value):
+        return context.exp(value)
+    halvings = max(2 * math.isqrt(context.prec) + 4 * value.adjusted(), 4 * value.adjusted() + 8, 0) if value else 0
+    work = precision(context.prec + halvings // 3 + _GUARD_DIGITS)
+    small = work.multiply(work.plus(value), work.power(_HALF, halvings))
+    total, term, count = Decimal(1), small, 1
+    while term and (places := work.prec + term.adjusted()) > 0:
+        total = work.add(total, term)
+        count += 1
+        short = precision(places + _GUARD_DIGITS)
+        term = short.divide(short.multiply(term, short.plus(small)), count)
+        breathe()
+    for _ in range(halvings):
+        total = work.multiply(total, total)
+        breathe()
+    return context.plus(total)
+
+
+def ln(context: Context, value: Decimal) -> Decimal:
+    """`context.ln(value)` of a positive value."""
+    if _is_short(context, value):
+        return context.ln(value)
+    distance = EXACT.subtract(value, 1)
+    if not distance:
+        return Decimal(0)
+    zeros = max(-distance.adjusted(), 0)  # near 1 the logarithm begins with as many zeros as the distance
+    return context.plus(_logarithm(value, context.prec + zeros + _GUARD_DIGITS))
+
+
+def _logarithm(value: Decimal, places: int) -> Decimal:
+    """ln(value) to so many places after the point. Each of Newton's steps doubles the places that are right."""
+    work = precision(places + 2 * _GUARD_DIGITS)
+    value = work.plus(value)
+    if places <= _FIRST_DIGITS:
+        return work.ln(value)
+    guess = _logarithm(value, places // 2 + 2)
+    return work.add(guess, work.fma(value, exp(work, guess.copy_negate()), -1))
+
+
+def power(context: Context, base: Decimal, exponent: int) -> Decimal:
+    """`context.power(base, exponent)`, by squaring. Neither is zero."""
+    if _is_short(context, base):
+        return context.power(base, exponent)
+    work = precision(context.prec + 2 * _GUARD_DIGITS)
+    base = work.plus(base)
+    if exponent < 0:
+        places = work.prec + base.adjusted() + 1
+        base = divided(Decimal(1).scaleb(places, EXACT), base)[0].scaleb(-places, EXACT)
+    found = base
+    for bit in f"{abs(exponent):b}"[1:]:
+        found = work.multiply(found, found)
+        breathe()
+        if bit == "1":
+            found = work.multiply(found, base)
+            breathe()
+    return context.plus(found)
