@@ -133,7 +133,7 @@ def pg_size_pretty_numeric(size: Decimal) -> str:
     return f"{size:f} {_UNITS[index][0]}"
 
 
-_SIZE = re.compile(r"\s*([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)\s*(\S*)\s*", re.ASCII)
+_SIZE = re.compile(r"\s*([+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?)\s*(\S*)\s*", re.ASCII)
 
 
 @implements("pg_size_bytes")

@@ -26,7 +26,7 @@ TOO_MANY: Final = f"A cube cannot have more than {DIMENSIONS_MAX} dimensions."
 _IS_POINT: Final = 1 << 31
 _HEAD: Final = struct.Struct("!I")
 _TOKEN: Final = re.compile(
-    r"[ \t\n\r\f]*([+-]?(?:(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|[iI][nN][fF](?:[iI][nN][iI][tT][yY])?"
+    r"[ \t\n\r\f]*([+-]?(?:(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?|[iI][nN][fF](?:[iI][nN][iI][tT][yY])?"
     r"|[nN][aA][nN])|.|\Z)",
     re.DOTALL,
 )

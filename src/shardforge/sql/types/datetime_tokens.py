@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 
 from shardforge.errors import QueryError
+from shardforge.turns import breathe
 
 
 class Problem(enum.Enum):
@@ -163,6 +164,8 @@ class _Scanner:
         text, at = self.text, self.at
         while at < len(text) and text[at] in allowed:
             at += 1
+            if at > _MAX_WORKSPACE:
+                breathe()
         self.at = at
 
 
@@ -172,6 +175,8 @@ def tokenize(text: str) -> list[Token]:
     tokens: list[Token] = []
     used = 0
     while scanner.at < len(text):
+        if scanner.at > _MAX_WORKSPACE:
+            breathe()
         char = text[scanner.at]
         if char in _SPACE:
             scanner.at += 1

@@ -18,7 +18,7 @@ from shardforge.sql.types.boolean import WHITESPACE
 
 _SINGLE = struct.Struct("!f")
 _DOUBLE = struct.Struct("!d")
-_NUMBER = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
+_NUMBER = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?")
 _WORDS = {
     "nan": math.nan,
     "inf": math.inf,

@@ -31,7 +31,7 @@ from shardforge.sql.types.textsearch_names import configuration_named, dictionar
 from shardforge.sql.types.values import Array
 from shardforge.turns import each
 
-_INTEGER = re.compile(r"[ \t\n\v\f\r]*([+-]?[0-9]+)[ \t\n\v\f\r]*")
+_INTEGER = re.compile(r"[ \t\n\v\f\r]*+([+-]?[0-9]++)[ \t\n\v\f\r]*+")
 
 
 def integer_parser(name: str, low: int, high: int) -> Callable[[str], int]:

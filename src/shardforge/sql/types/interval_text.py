@@ -33,6 +33,7 @@ from shardforge.sql.types.datetime_tokens import (
     tokenize,
 )
 from shardforge.sql.types.values import Interval
+from shardforge.turns import breathe
 
 INT32 = range(-(2**31), 2**31)
 INT64 = range(-(2**63), 2**63)
@@ -303,6 +304,7 @@ def _decode_iso(text: str) -> _Sum:
     in_date = True
     have_field = False
     while reader.at < len(text):
+        breathe()
         if text[reader.at] == "T":
             in_date, have_field = False, False
             reader.at += 1

@@ -7,6 +7,7 @@ Source: PostgreSQL 15, contrib/ltree/{ltree_io,lquery_op,ltxtquery_io,ltxtquery_
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
@@ -16,6 +17,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
+from shardforge.turns import breathe
 
 LABELS_MAX: Final = 65535
 _PATH: Final = re.compile(r"\w+(?:\.\w+)*")
@@ -108,9 +110,10 @@ def _parse_query(text: str) -> str:
 @lru_cache(maxsize=512)
 def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     """`a & (b | !c)` as a tree: ('word', name, modifiers), ('!', x), ('&', x, y), ('|', x, y). Raises: 42601."""
-    tokens = []
-    at = 0
-    while text[at:].strip():
+    tokens: deque[tuple[Any, ...]] = deque()
+    at, end = 0, len(text.rstrip())
+    while at < end:
+        breathe()
         found = token.match(text, at)
         if found is None:
             raise QueryError("operand syntax error", "42601")
@@ -119,14 +122,15 @@ def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     tokens.append(("", None, None))
 
     def operand() -> Any:
-        sign, name, modifiers = tokens.pop(0)
+        breathe()
+        sign, name, modifiers = tokens.popleft()
         if name is not None:
             return ("word", name, modifiers)
         if sign == "!":
             return ("!", operand())
         if sign == "(":
             inner = either()
-            if tokens.pop(0)[0] != ")":
+            if tokens.popleft()[0] != ")":
                 raise QueryError("syntax error", "42601")
             return inner
         raise QueryError("operand syntax error", "42601")
@@ -134,7 +138,7 @@ def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     def chain(sign: str, part: Callable[[], Any]) -> Any:
         left = part()
         while tokens[0][0] == sign:
-            tokens.pop(0)
+            tokens.popleft()
             left = (sign, left, part())
         return left
 

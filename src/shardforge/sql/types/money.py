@@ -10,7 +10,7 @@ from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 
 CENTS = range(-(1 << 63), 1 << 63)
 """Amounts that there are."""
-_AMOUNT = re.compile(r"\s*\$?\s*([-(+]?)\s*\$?\s*([0-9,]*)(?:\.([0-9,]*))?([\s)$+-]*)")
+_AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)")
 
 
 def parse_money(text: str) -> int:
@@ -20,7 +20,8 @@ def parse_money(text: str) -> int:
         raise invalid_input("money", text)
     sign, whole, fraction, rest = found.groups()
     digits = (fraction or "").replace(",", "").ljust(3, "0")
-    cents = int(whole.replace(",", "") + digits[:2]) + (digits[2] >= "5")
+    dollars = whole.replace(",", "").lstrip("0")[:20]  # so many digits are out of range already
+    cents = int(dollars + digits[:2]) + (digits[2] >= "5")
     if sign in ("-", "(") or "-" in rest:
         cents = -cents
     if cents not in CENTS:

@@ -36,7 +36,7 @@ _WORDS = {
     "+infinity": INFINITY,
     "-infinity": -INFINITY,
 }
-_NUMBER = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE]([+-]?[0-9]+))?")
+_NUMBER = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE]([+-]?[0-9]+))?")
 _PLAIN = re.compile(r"[+-]?[0-9]{1,100}(?:\.[0-9]{1,100})?")
 """What most numbers look like: nothing about them needs a closer look."""
 
@@ -96,7 +96,7 @@ def parse_numeric(text: str) -> Decimal:
     if match[1] is not None and abs(int(match[1][:9])) > 400_000:
         raise overflow()
     value = Decimal(stripped)
-    if scale_of(value) > SCALE_MAX:
+    if (value and value.adjusted() >= WEIGHT_MAX) or scale_of(value) > SCALE_MAX:
         raise overflow()
     return checked(value)
 

@@ -164,7 +164,7 @@ def _footer_only(offset: int, footer: str) -> bytes:
     return header + body + header + body + b"\n" + footer.encode("ascii") + b"\n"
 
 
-_NUMBER = re.compile(r"\s*[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
+_NUMBER = re.compile(r"\s*[+-]?(\d++\.?\d*+|\.\d++)(e[+-]?\d+)?", re.IGNORECASE)
 
 
 @functools.lru_cache(maxsize=256)
