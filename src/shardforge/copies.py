@@ -8,11 +8,12 @@ added to a local variable with `+=`: a string that nothing else refers to grows 
     copies.encoded(text)                text.encode()
     copies.decoded(data)                data.decode()
     copies.find(data, sought)           data.find(sought)
+    copies.changed(text, str.upper)     text.upper()
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from shardforge.turns import breathe, on_thread
@@ -21,6 +22,8 @@ PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""
 SMALL: Final = 1 << 16
 """To write so much costs less where it is joined with others."""
+STRETCH: Final = 1 << 13
+"""So many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
 """So many short texts are joined at once."""
 
@@ -85,14 +88,43 @@ def encoded(text: str) -> bytes:
     return joined(pieces)
 
 
+def slices(data: Any, size: int) -> Iterator[Any]:
+    """Text, bytes or a sequence in slices of `size`, with a breath after each."""
+    for at in range(0, len(data), size):
+        yield data[at : at + size]
+        breathe()
+
+
+def grown(pieces: Iterable[str]) -> str:
+    """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
+    found = ""
+    for piece in pieces:
+        found += piece
+    return found
+
+
+def changed(text: str, change: Callable[[str], str]) -> str:
+    """`change(text)`, for a change that treats each character by itself."""
+    return change(text) if len(text) <= STRETCH else grown(map(change, slices(text, STRETCH)))
+
+
+def quoted(text: str, quote: Callable[[str], str]) -> str:
+    """`quote(text)`, for a function that escapes each character by itself and puts one quotation mark at each end."""
+    marks = quote("")
+    found = marks[0]
+    for piece in slices(text, STRETCH):
+        found += quote(piece)[1:-1]
+    found += marks[1]
+    return found
+
+
 def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:
     """`text.translate(table)`."""
-    if len(text) <= PIECE:
+    if len(text) <= STRETCH:
         return text.translate(table)
     found = ""
-    for at in range(0, len(text), PIECE):
-        found += text[at : at + PIECE].translate(table)
-        breathe()
+    for piece in slices(text, STRETCH):
+        found += piece.translate(table)
     return found
 
 
@@ -154,52 +186,65 @@ def text_of(pieces: list[str]) -> str:
 
 def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str:
     """`first + separator.join(texts) + last`."""
-    if len(texts) <= TEXTS:
+    if len(texts) <= TEXTS and _are_short(texts, separator):
         return first + separator.join(texts) + last
     found = first
-    for start in range(0, len(texts), TEXTS):
-        if start:
-            found += separator
-        found += separator.join(texts[start : start + TEXTS])
-        breathe()
+    between = ""
+    for some in slices(texts, TEXTS):
+        for text in [separator.join(some)] if _are_short(some, separator) else some:
+            found += between
+            between = separator
+            for piece in slices(text, PIECE):
+                found += piece
+            breathe()
     found += last
     return found
 
 
-def split(text: str, separator: str) -> list[str]:
-    """`text.split(separator)`."""
-    found: list[str] = []
+def _are_short(texts: Sequence[str], separator: str) -> bool:
+    size = len(separator) * len(texts)
+    for text in texts:
+        size += len(text)
+    return size <= PIECE
+
+
+def fields(text: str, separator: str) -> Iterator[list[str]]:
+    """`text.split(separator)` in portions, with a breath after each."""
     start = 0
     while len(text) - start > SMALL:
         some = text[start : start + SMALL].split(separator)
         rest = some.pop()  # a separator may be cut
         if some:
-            found += some
+            yield some
             start += SMALL - len(rest)
         else:
             end = find(text, separator, start)
+            yield [cut(text, start, len(text) if end < 0 else end)]
             if end < 0:
-                return [*found, cut(text, start, len(text))]
-            found.append(cut(text, start, end))
+                return
             start = end + len(separator)
         breathe()
-    return found + text[start:].split(separator)
+    yield text[start:].split(separator)
 
 
 def replaced(text: str, old: str, new: str) -> str:
     """`text.replace(old, new)`, where `old` is not empty."""
-    if len(text) <= SMALL:
+    if len(text) <= SMALL and len(text) * len(new) <= PIECE:
         return text.replace(old, new)
-    found, start = "", 0
-    while len(text) - start > SMALL + len(old):
-        some = text[start : start + SMALL + len(old)].split(old)
+    return grown(_replaced_pieces(text, old, new))
+
+
+def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
+    size = min(SMALL, PIECE // (len(new) + 1) * len(old)) + 2 * len(old)
+    start = 0
+    while len(text) - start > size:
+        some = text[start : start + size].split(old)
         left = min(len(some[-1]), len(old) - 1)  # an occurrence may be cut
         some[-1] = some[-1][: len(some[-1]) - left]
-        found += new.join(some)
-        start += SMALL + len(old) - left
+        yield new.join(some)
+        start += size - left
         breathe()
-    found += text[start:].replace(old, new)
-    return found
+    yield text[start:].replace(old, new)
 
 
 def count(data: Any, sought: Any) -> int:

@@ -31,6 +31,7 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from shardforge.copies import STRETCH, changed
 from shardforge.errors import unsupported
 from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.turns import parts
@@ -107,8 +108,13 @@ def _text(value: str) -> bytes:
 
 def folded(text: str) -> str:
     """Lower case, character by character: one that would become two stays."""
+    if len(text) > STRETCH:
+        return changed(text, folded)
     if text.isascii():
         return text.lower()
+    whole = text.replace("Σ", "σ").lower()  # at the end of a word Python would make it another letter
+    if len(whole) == len(text):
+        return whole
     return "".join([lower if len(lower := c.lower()) == 1 else c for c in text])
 
 

@@ -11,6 +11,7 @@ from shardforge import copies
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Values of a few bytes are large."""
     monkeypatch.setattr(copies, "PIECE", 5)
+    monkeypatch.setattr(copies, "STRETCH", 3)
 
 
 @pytest.mark.parametrize("text", ["", "abcde", "abcdefghijklm", "größer als alles", "日本語のテキスト", "a😀b😀c😀d😀"])
@@ -42,7 +43,7 @@ def test_texts_are_split_and_joined_in_portions(separator: str, monkeypatch: pyt
     monkeypatch.setattr(copies, "SMALL", 6)
     monkeypatch.setattr(copies, "TEXTS", 2)
     for text in ("", ",", "a,b,,c,,,abababa,aba,ab", "abcdefghijklmnopq", "ababababababa,a,,"):
-        parts = copies.split(text, separator)
+        parts = [field for some in copies.fields(text, separator) for field in some]
         assert parts == text.split(separator)
         assert copies.enclosed("{", parts, separator, "}") == "{" + text + "}"
 

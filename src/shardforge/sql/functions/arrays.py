@@ -8,7 +8,6 @@ Source: PostgreSQL 15, sections 8.15 and 9.19, and src/backend/utils/adt/arrayfu
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import product
 from math import prod
 from typing import Any
 
@@ -18,12 +17,17 @@ from shardforge.sql.types.array import (
     EMPTY,
     MAX_DIMENSIONS,
     MAX_ELEMENTS,
+    between,
     check_size,
     dimensions_text,
+    has_null,
+    in_a_row,
+    repeated,
     subscript_error,
     too_many_dimensions,
 )
 from shardforge.sql.types.values import Array
+from shardforge.turns import each
 
 _INCOMPATIBLE = "cannot concatenate incompatible arrays"
 _MISMATCH = "multidimensional arrays must have array expressions with matching dimensions"
@@ -35,7 +39,7 @@ Bound = int | None
 
 def build_array(elements: Sequence[Any]) -> Array:
     """ARRAY[a, b, ...] of scalars; also the result of array_agg and of ARRAY(SELECT ...)."""
-    return Array(tuple(elements))
+    return Array(tuple(each(elements)))
 
 
 def build_nested(arrays: Sequence[Array | None]) -> Array:
@@ -53,7 +57,7 @@ def _stack(arrays: Sequence[Array]) -> Array:
     first = arrays[0]
     if len(first.dims) >= MAX_DIMENSIONS:
         raise too_many_dimensions(len(first.dims) + 1)
-    elements = tuple(item for a in arrays for item in a.elements)
+    elements = tuple(item for a in each(arrays) for item in each(a.elements))
     return Array(elements, (len(arrays), *first.dims), (1, *first.lower))
 
 
@@ -89,9 +93,9 @@ def slice_array(
             return EMPTY
         ranges.append(range(start - lower, stop - lower))
     if len(ranges) == 1:
-        elements = array.elements[ranges[0].start : ranges[0].stop]
+        elements = between(array.elements, ranges[0].start, ranges[0].stop)
     else:
-        elements = tuple(array.elements[_offset(where, array.dims)] for where in product(*ranges))
+        elements = tuple(array.elements[offset] for offset in _offsets(ranges, array.dims))
     return Array(elements, tuple(len(r) for r in ranges))
 
 
@@ -100,6 +104,15 @@ def _offset(where: Sequence[int], dims: Sequence[int]) -> int:
     for index, size in zip(where, dims, strict=True):
         position = position * size + index
     return position
+
+
+def _offsets(ranges: Sequence[range], dims: Sequence[int], outer: int = 0) -> Iterator[int]:
+    """Where the elements of a slice are, in order. `outer` is the position in the dimensions before these."""
+    for index in each(ranges[0]):
+        if len(ranges) == 1:
+            yield outer * dims[0] + index
+        else:
+            yield from _offsets(ranges[1:], dims[1:], outer * dims[0] + index)
 
 
 def assign_element(array: Array | None, indices: Sequence[int | None], value: Any) -> Array:
@@ -112,24 +125,29 @@ def assign_element(array: Array | None, indices: Sequence[int | None], value: An
     if len(where) != len(array.dims):
         raise subscript_error("wrong number of array subscripts")
     if len(where) == 1:
-        grown, lower = _grown(array, where[0], where[0])
-        grown[where[0] - lower] = value
-        return Array(tuple(grown), (len(grown),), (lower,))
+        return _with_run(array, where[0], (value,))
     local = [index - lower for index, lower in zip(where, array.lower, strict=True)]
     if any(not 0 <= i < size for i, size in zip(local, array.dims, strict=True)):
         raise subscript_error("array subscript out of range")
-    elements = list(array.elements)
-    elements[_offset(local, array.dims)] = value
-    return Array(tuple(elements), array.dims, array.lower)
+    return Array(_overwritten(array.elements, _offset(local, array.dims), (value,)), array.dims, array.lower)
 
 
-def _grown(array: Array, low: int, high: int) -> tuple[list[Any], int]:
-    """The elements of a one-dimensional array stretched to hold low..high, and its lower bound."""
-    lower, elements = array.lower[0], list(array.elements)
-    start, stop = min(low, lower), max(high + 1, lower + len(elements))
+def _overwritten(elements: tuple[Any, ...], start: int, run: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The elements with `run` in the place of those from `start` on. It may reach beyond either end."""
+    before = between(elements, 0, min(max(start, 0), len(elements)))
+    return in_a_row(in_a_row(before, run), between(elements, max(start + len(run), 0), len(elements)))
+
+
+def _with_run(array: Array, low: int, run: tuple[Any, ...]) -> Array:
+    """A one-dimensional array with `run` from subscript `low` on. NULLs fill a gap between them."""
+    lower, size = array.lower[0], len(array.elements)
+    start, stop = min(low, lower), max(low + len(run), lower + size)
     check_size((stop - start,))
-    filler = [None] * (lower - start)
-    return filler + elements + [None] * (stop - lower - len(elements)), start
+    if low > lower + size:
+        run, low = in_a_row(repeated(None, low - lower - size), run), lower + size
+    elif low + len(run) < lower:
+        run = in_a_row(run, repeated(None, lower - low - len(run)))
+    return Array(_overwritten(array.elements, low - lower, run), (stop - start,), (start,))
 
 
 def assign_slice(array: Array | None, bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
@@ -152,15 +170,12 @@ def assign_slice(array: Array | None, bounds: Sequence[tuple[Bound, Bound]], sou
     if count > len(source.elements):
         raise subscript_error("source array too small")
     if len(ranges) == 1:
-        (low, high) = ranges[0]
-        grown, start = _grown(array, low, high)
-        grown[low - start : high + 1 - start] = source.elements[:count]
-        return Array(tuple(grown), (len(grown),), (start,))
-    elements = list(array.elements)
+        return _with_run(array, ranges[0][0], between(source.elements, 0, count))
+    elements = list(each(array.elements))
     spans = [range(low - lower, high - lower + 1) for (low, high), lower in zip(ranges, array.lower, strict=True)]
-    for where, value in zip(product(*spans), source.elements, strict=False):
-        elements[_offset(where, array.dims)] = value
-    return Array(tuple(elements), array.dims, array.lower)
+    for offset, value in zip(_offsets(spans, array.dims), source.elements, strict=False):
+        elements[offset] = value
+    return Array(tuple(each(elements)), array.dims, array.lower)
 
 
 def _new_slice(bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
@@ -177,7 +192,7 @@ def _new_slice(bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
         lowers.append(low)
     if prod(dims) > len(source.elements):
         raise subscript_error("source array too small")
-    return Array(source.elements[: prod(dims)], tuple(dims), tuple(lowers))
+    return Array(between(source.elements, 0, prod(dims)), tuple(dims), tuple(lowers))
 
 
 # Shape ----------------------------------------------------------------------------------------------
@@ -235,7 +250,7 @@ def array_append(array: Array | None, value: Any) -> Array:
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
-    return Array((*array.elements, value), (array.dims[0] + 1,), array.lower)
+    return Array(in_a_row(array.elements, (value,)), (array.dims[0] + 1,), array.lower)
 
 
 @implements("array_prepend")
@@ -244,7 +259,7 @@ def array_prepend(value: Any, array: Array | None) -> Array:
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
-    return Array((value, *array.elements), (array.dims[0] + 1,), array.lower)
+    return Array(in_a_row((value,), array.elements), (array.dims[0] + 1,), array.lower)
 
 
 @implements("array_cat")
@@ -282,13 +297,13 @@ def _concatenate(a: Array, b: Array) -> Array:
             )
         dims, lower = (outer.dims[0] + 1, *outer.dims[1:]), outer.lower
     check_size(dims)
-    return Array(a.elements + b.elements, dims, lower)
+    return Array(in_a_row(a.elements, b.elements), dims, lower)
 
 
 @implements("array_fill")
 def array_fill(value: Any, dims: Array | None) -> Array:
     """An array of equal elements."""
-    return array_fill_with_lower_bounds(value, dims, Array((1,) * _count(dims)))
+    return array_fill_with_lower_bounds(value, dims, Array(repeated(1, _count(dims))))
 
 
 def _count(array: Array | None) -> int:
@@ -303,7 +318,7 @@ def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | 
     for given in (dims, lower):
         if len(given.dims) > 1:
             raise subscript_error("wrong number of array subscripts", "Dimension array must be one dimensional.")
-        if None in given.elements:
+        if has_null(given.elements):
             raise QueryError("dimension values cannot be null", "22004")
     if len(dims.elements) > MAX_DIMENSIONS:
         raise too_many_dimensions(len(dims.elements))
@@ -316,7 +331,7 @@ def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | 
         raise QueryError("array size exceeds the maximum allowed (134217727)", "54000")
     check_size(dims.elements)
     count = prod(dims.elements) if dims.elements else 0
-    return Array((value,) * count, dims.elements, lower.elements) if count else EMPTY
+    return Array(repeated(value, count), dims.elements, lower.elements) if count else EMPTY
 
 
 @implements("trim_array")

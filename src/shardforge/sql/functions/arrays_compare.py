@@ -7,14 +7,13 @@ overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import chain
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.comparison import ordered, three_way
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.array import EMPTY
+from shardforge.sql.types.array import EMPTY, between, has_null
 from shardforge.sql.types.values import Array
 from shardforge.turns import each, parts
 
@@ -76,7 +75,7 @@ def _keys(key: Key, array: Array) -> set[Any]:
 
 def _has_all(key: Key, array: Array, wanted: Array) -> bool:
     """Whether each element of `wanted` is in the array."""
-    if None in wanted.elements:
+    if has_null(wanted.elements):
         return False
     missing = _keys(key, wanted)
     for part in parts(array.elements):
@@ -103,7 +102,12 @@ def array_contained(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
 def array_overlap(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., bool]:
     """a && b."""
     key = element_key(arg_types[0])
-    return lambda a, b: not _keys(key, a).isdisjoint(_keys(key, b))
+
+    def call(a: Array, b: Array) -> bool:
+        few, many = (a, b) if len(a.elements) < len(b.elements) else (b, a)
+        return not _keys(key, few).isdisjoint(key(item) for item in each(many.elements) if item is not None)
+
+    return call
 
 
 # Search ---------------------------------------------------------------------------------------------
@@ -142,7 +146,7 @@ def array_position_start(arg_types: tuple[int, ...], _result_type: int) -> Calla
         if array is None:
             return None
         _search_one_dimension(array)
-        may_match = wanted is not None or None in array.elements
+        may_match = wanted is not None or has_null(array.elements)
         if array.dims and start is None and may_match:
             raise QueryError("initial position must not be null", "22004")
         return _position(key, array, wanted, start)
@@ -157,7 +161,7 @@ def _position(key: Key, array: Array, wanted: Any, start: int | None) -> int | N
     matches = _matcher(key, wanted)
     lower = array.lower[0]
     first = 0 if start is None else max(0, start - lower)
-    for at, item in enumerate(chain.from_iterable(parts(array.elements[first:])), first):
+    for at, item in enumerate(each(between(array.elements, first, len(array.elements))), first):
         if matches(item):
             return lower + at
     return None
@@ -176,8 +180,7 @@ def array_positions(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
             return EMPTY
         matches = _matcher(key, wanted)
         first = array.lower[0]
-        items = chain.from_iterable(parts(array.elements))
-        return Array(tuple([at for at, item in enumerate(items, first) if matches(item)]))
+        return Array(tuple(at for at, item in enumerate(each(array.elements), first) if matches(item)))
 
     return call
 
@@ -222,7 +225,7 @@ def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callabl
     def call(value: Any, thresholds: Array) -> int:
         if len(thresholds.dims) > 1:
             raise QueryError("thresholds must be one-dimensional array", "2202E")
-        if None in thresholds.elements:
+        if has_null(thresholds.elements):
             raise QueryError("thresholds array must not contain NULLs", "22004")
         target = key(value)
         low, high = 0, len(thresholds.elements)

@@ -5,16 +5,16 @@ Source: PostgreSQL 15, section 9.19.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain
 from typing import Any
 
 from shardforge import copies
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.values import Array
-from shardforge.turns import parts
+from shardforge.turns import bury, each, parts
 
 
 def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: str | None) -> str:
@@ -25,7 +25,9 @@ def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: st
             texts += [write(item) for item in part if item is not None]
         else:
             texts += [null if item is None else write(item) for item in part]
-    return copies.enclosed("", texts, separator, "")
+    found = copies.enclosed("", texts, separator, "")
+    bury(texts)
+    return found
 
 
 @implements("array_to_text", context=True, typed=True)
@@ -52,46 +54,38 @@ def array_to_string_null(arg_types: tuple[int, ...], _result_type: int) -> Calla
     return call
 
 
-def _split(text: str | None, separator: str | None, null: str | None) -> list[str | None] | None:
-    if text is None:
-        return None
-    found: list[str | None]
-    if not text:
-        found = []
-    elif separator is None:
-        found = list(text)
+def _split(text: str, separator: str | None, null: str | None) -> Iterable[str | None]:
+    found: Iterable[str]
+    if separator is None or not text:
+        found = each(text)
     elif not separator:
         found = [text]
+    elif len(text) <= copies.SMALL:
+        found = text.split(separator)
     else:
-        found = [*copies.split(text, separator)]
-    return found if null is None else [None if each == null else each for part in parts(found) for each in part]
-
-
-def _array(texts: list[str | None] | None) -> Array | None:
-    if texts is None:
-        return None
-    return Array(tuple(texts)) if texts else EMPTY
+        found = chain.from_iterable(copies.fields(text, separator))
+    return found if null is None else (None if field == null else field for field in found)
 
 
 @implements("text_to_array")
 def string_to_array(text: str | None, separator: str | None) -> Array | None:
     """Text cut at each separator; a NULL separator cuts between characters."""
-    return _array(_split(text, separator, None))
+    return string_to_array_null(text, separator, None)
 
 
 @implements("text_to_array_null")
 def string_to_array_null(text: str | None, separator: str | None, null: str | None) -> Array | None:
     """Text cut at each separator, with a text that means NULL."""
-    return _array(_split(text, separator, null))
+    return None if text is None else Array(tuple(_split(text, separator, null)))
 
 
 @implements("text_to_table")
 def string_to_table(text: str | None, separator: str | None) -> list[str | None]:
     """Text cut at each separator, as rows."""
-    return _split(text, separator, None) or []
+    return string_to_table_null(text, separator, None)
 
 
 @implements("text_to_table_null")
 def string_to_table_null(text: str | None, separator: str | None, null: str | None) -> list[str | None]:
     """Text cut at each separator, as rows, with a text that means NULL."""
-    return _split(text, separator, null) or []
+    return list(_split(text or "", separator, null))

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
+from shardforge import copies
+from shardforge.copies import SMALL
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.text import overlay, padded, position_of
 from shardforge.sql.types.bits import LENGTH_MAX, bit_coercion, varbit_coercion
 
 _OPPOSITE = str.maketrans("01", "10")
@@ -13,10 +17,9 @@ _OPPOSITE = str.maketrans("01", "10")
 implements("bitlength")(len)
 implements("bit_length(bit)")(len)
 implements("bitoctetlength")(lambda value: (len(value) + 7) // 8)
-implements("bit_bit_count")(lambda value: value.count("1"))
-implements("bitcat")(lambda a, b: a + b)
-implements("bitposition")(lambda text, part: text.find(part) + 1 if text else 0)
-implements("bitnot")(lambda value: value.translate(_OPPOSITE))
+implements("bit_bit_count")(lambda value: copies.count(value, "1"))
+implements("bitposition")(lambda text, part: position_of(text, part) if text else 0)
+implements("bitnot")(lambda value: copies.translated(value, _OPPOSITE))
 implements("bit")(lambda value, length, explicit: _fitted(bit_coercion, value, _possible(length), explicit))
 implements("varbit")(lambda value, length, explicit: _fitted(varbit_coercion, value, length, explicit))
 
@@ -35,6 +38,8 @@ def _bitwise(word: str, combine: Callable[[int, int], int]) -> Callable[[str, st
     def apply(a: str, b: str) -> str:
         if len(a) != len(b):
             raise QueryError(f"cannot {word} bit strings of different sizes", "22026")
+        if len(a) > SMALL:
+            return copies.grown(map(apply, copies.slices(a, SMALL), copies.slices(b, SMALL)))
         return f"{combine(int(a, 2), int(b, 2)):0{len(a)}b}" if a else ""
 
     return apply
@@ -50,7 +55,8 @@ def shifted_left(value: str, count: int) -> str:
     """As many bits as before; zeros come in."""
     if count < 0:
         return shifted_right(value, -count)
-    return value[count:].ljust(len(value), "0")
+    count = min(count, len(value))
+    return padded(copies.cut(value, count, len(value)), count, "0", on_left=False)
 
 
 @implements("bitshiftright")
@@ -58,29 +64,8 @@ def shifted_right(value: str, count: int) -> str:
     """The other way."""
     if count < 0:
         return shifted_left(value, -count)
-    return value[: max(len(value) - count, 0)].rjust(len(value), "0")
-
-
-@implements("bitsubstr")
-def substring(value: str, start: int, length: int) -> str:
-    """Part of the string, from 1."""
-    if length < 0:
-        raise QueryError("negative substring length not allowed", "22011")
-    return value[max(start - 1, 0) : max(start - 1 + length, 0)]
-
-
-implements("bitsubstr_no_len")(lambda value, start: value[max(start - 1, 0) :])
-
-
-@implements("bitoverlay")
-def overlay(value: str, part: str, start: int, length: int) -> str:
-    """`part` in the place of `length` bits."""
-    if start <= 0:
-        raise QueryError("negative substring length not allowed", "22011")
-    return value[: start - 1] + part + value[max(start - 1 + length, 0) :]
-
-
-implements("bitoverlay_no_len")(lambda value, part, start: overlay(value, part, start, len(part)))
+    count = min(count, len(value))
+    return padded(copies.cut(value, 0, len(value) - count), count, "0", on_left=True)
 
 
 def _checked(value: str, index: int) -> int:
@@ -93,12 +78,12 @@ implements("bitgetbit")(lambda value, index: int(value[_checked(value, index)]))
 
 
 @implements("bitsetbit")
-def set_bit(value: str, index: int, bit: int) -> str:
+def set_bit(value: str, index: int, bit: int) -> Any:
     """The string with one bit as given."""
     _checked(value, index)
     if bit not in (0, 1):
         raise QueryError("new bit must be 0 or 1", "22023")
-    return f"{value[:index]}{bit}{value[index + 1 :]}"
+    return overlay(value, str(bit), index + 1, 1)
 
 
 # ---------------------------------------------------------------- integers
@@ -108,6 +93,8 @@ def set_bit(value: str, index: int, bit: int) -> str:
 def from_integer(number: int, length: int) -> str:
     """The last bits of the two's complement; one bit if no length is given."""
     length = _possible(max(length, 1))
+    if length > SMALL:
+        return padded(from_integer(number, 64), length - 64, "1" if number < 0 else "0", on_left=True)
     return f"{number & ((1 << length) - 1):0{length}b}"
 
 

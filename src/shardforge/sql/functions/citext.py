@@ -10,10 +10,13 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from shardforge import copies
 from shardforge.keys import folded
 from shardforge.sql.functions import regexp
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.text import position_of
 from shardforge.sql.types.values import Array
+from shardforge.turns import each
 
 
 def _without_case(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
@@ -66,7 +69,7 @@ def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[
 @implements("strpos(citext,citext)")
 def strpos(text: str, part: str) -> int:
     """Where a part begins, from 1; 0 when it is not there."""
-    return folded(text).find(folded(part)) + 1
+    return position_of(folded(text), folded(part))
 
 
 @implements("replace(citext,citext,citext)")
@@ -86,7 +89,7 @@ def split_part(text: str, delimiter: str, number: int) -> str | None:
 def translate(text: str, old: str, new: str) -> str:
     """Text with characters of `old`, in both cases, replaced by those of `new` at the same place."""
     table: dict[str, str] = {}
-    for place, char in enumerate(old):
+    for place, char in enumerate(each(old)):
         for either in (char.lower(), char.upper()):
             table.setdefault(either, new[place : place + 1])
-    return "".join([table.get(char, char) for char in text])
+    return copies.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))

@@ -8,11 +8,14 @@ indexes are in byte order.
 from __future__ import annotations
 
 import ctypes
+import mmap
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.turns import on_thread
 
 _VERSIONS: Final = range(90, 49, -1)
 LOOSE: Final = "="
@@ -72,7 +75,23 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
     key_of.argtypes = (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int32, ctypes.c_char_p, ctypes.c_int32)
     key_of.restype = ctypes.c_int32
 
+    def into_map(units: bytes, size: int) -> tuple[mmap.mmap, int]:
+        """ctypes lets the interpreter go during a call. Fresh pages of a map cost nothing until the library writes."""
+        room = mmap.mmap(-1, size)
+        made = (ctypes.c_char * size).from_buffer(room)
+        return room, on_thread(key_of, collator, units, len(units) // 2, made, size)
+
+    def long_key(text: str) -> bytes:
+        units = copies.joined([piece.encode("utf-16-le") for piece in copies.slices(text, copies.PIECE)])
+        room, needed = into_map(units, len(units) // 2 * _ROOM_PER_UNIT)
+        if needed > len(room):
+            room, needed = into_map(units, needed)
+        pieces = [bytes(piece) for piece in copies.slices(memoryview(room)[:needed], copies.PIECE)]
+        return copies.joined(pieces if is_loose else [*pieces, copies.encoded(text)])
+
     def key(text: str) -> bytes:
+        if len(text) > copies.SMALL:
+            return long_key(text)
         units = text.encode("utf-16-le")
         size = len(units) // 2 * _ROOM_PER_UNIT + 16
         made = ctypes.create_string_buffer(size)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -16,18 +17,23 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.text import overlay
 from shardforge.sql.types import encodings
-from shardforge.sql.types.binary import decode_escaped, decode_hex
+from shardforge.sql.types.binary import decode_escaped, decode_hex, encode_escaped, encode_hex
 from shardforge.sql.types.registry import send_function, supported
-from shardforge.turns import breathe, on_thread
+from shardforge.turns import on_thread
 
 DIGESTED_AT_ONCE = 1_000_000
 """Bytes: some two milliseconds. More are digested on a thread."""
 
 
-def _digest(name: str, data: bytes) -> Any:
-    make = partial(hashlib.new, name, usedforsecurity=False)
+def digested(make: Callable[[bytes], Any], data: bytes) -> Any:
+    """`make(data)`, for a function of hashlib: these let the interpreter go."""
     return make(data) if len(data) <= DIGESTED_AT_ONCE else on_thread(make, data)
+
+
+def _digest(name: str, data: bytes) -> Any:
+    return digested(partial(hashlib.new, name, usedforsecurity=False), data)
 
 
 implements("md5_text")(lambda text: _digest("md5", copies.encoded(text)).hexdigest())
@@ -39,63 +45,67 @@ for _name in ("sha224", "sha256", "sha384", "sha512"):
 # ---------------------------------------------------------------- encode, decode
 
 
-def _encode_base64(data: bytes) -> str:
-    """Lines of 76 characters with line feeds between them."""
-    text = base64.b64encode(data).decode("ascii")
-    return "\n".join(text[at : at + 76] for at in range(0, len(text), 76))
+_LINE_BYTES = 57
+_LINES_AT_ONCE = 1000
 
 
+def encode_base64(data: bytes) -> str:
+    """Lines of 76 characters. A line feed follows each line that holds all of its 57 bytes."""
+    if len(data) > _LINE_BYTES * _LINES_AT_ONCE:
+        return copies.grown(map(encode_base64, copies.slices(data, _LINE_BYTES * _LINES_AT_ONCE)))
+    text = base64.encodebytes(data).decode("ascii")
+    return text[:-1] if len(data) % _LINE_BYTES else text
+
+
+_WITHOUT_BLANKS = str.maketrans("", "", " \t\n\r")
+_SYMBOLS = re.compile("[A-Za-z0-9+/]*")
 _BASE64 = {char: code for code, char in enumerate("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/")}
 
 
 def _decode_base64(text: str) -> bytes:
-    out = bytearray()
-    buffer = position = end = 0
-    for char in text:
-        if char in " \t\n\r":
-            continue
-        if char == "=":
-            if not end:
-                end = {2: 1, 3: 2}.get(position, 0)
-                if not end:
-                    raise QueryError('unexpected "=" while decoding base64 sequence', "22023")
-            code = 0
-        else:
-            found = _BASE64.get(char)
-            if found is None:
-                raise QueryError(f'invalid symbol "{char}" found while decoding base64 sequence', "22023")
-            code = found
-        buffer = (buffer << 6) + code
-        position += 1
-        if position == 4:
-            data = buffer.to_bytes(3, "big")
-            out += data[: end or 3]
-            buffer = position = 0
-    if position:
+    found: list[bytes] = []
+    rest, kept = "", 3
+    for piece in copies.slices(text, copies.STRETCH):
+        symbols = rest + piece.translate(_WITHOUT_BLANKS)
+        plain = _SYMBOLS.match(symbols).end() // 4 * 4 if kept == 3 else 0  # type: ignore[union-attr]
+        whole = len(symbols) // 4 * 4
+        data = base64.b64decode(symbols[:plain])
+        for at in range(plain, whole, 4):
+            group, kept = _padded_group(symbols[at : at + 4], kept)
+            data += group.to_bytes(3, "big")[:kept]
+        found.append(data)
+        rest = symbols[whole:]
+    if rest:
+        _padded_group(rest, kept)
         raise QueryError(
             "invalid base64 end sequence",
             "22023",
             hint="Input data is missing padding, is truncated, or is otherwise corrupted.",
         )
-    return bytes(out)
+    return copies.joined(found)
+
+
+def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
+    """The bits of a group of symbols, and how many bytes each group gives from now on: the first "=" decides that."""
+    bits = 0
+    for position, char in enumerate(symbols):
+        if char == "=" and kept == 3:
+            if position < 2:
+                raise QueryError('unexpected "=" while decoding base64 sequence', "22023")
+            kept = position - 1
+        if char != "=" and char not in _BASE64:
+            raise QueryError(f'invalid symbol "{char}" found while decoding base64 sequence', "22023")
+        bits = bits << 6 | _BASE64.get(char, 0)
+    return bits, kept
 
 
 _ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (0, *range(128, 256))}
-
-
-def _encode_escape(data: bytes) -> str:
-    r"""Zero bytes and those above 127 as \ooo, backslashes doubled."""
-    pieces = []
-    for at in range(0, len(data), copies.SMALL):
-        pieces.append(data[at : at + copies.SMALL].decode("latin-1").translate(_ESCAPES))
-        breathe()
-    return copies.text_of(pieces)
-
+"""Zero bytes and those above 127 in octal, backslashes doubled."""
 
 _ENCODERS: dict[str, tuple[Callable[[bytes], str], Callable[[str], bytes]]] = {
-    "hex": (bytes.hex, decode_hex),
-    "base64": (_encode_base64, _decode_base64),
-    "escape": (_encode_escape, decode_escaped),
+    "hex": (encode_hex, decode_hex),
+    "base64": (encode_base64, _decode_base64),
+    "escape": (partial(encode_escaped, escapes=_ESCAPES), decode_escaped),
 }
 
 
@@ -136,7 +146,14 @@ def convert_from(data: bytes, encoding: str) -> str:
 
 implements("byteaoctetlen")(len)
 implements("bit_length(bytea)")(lambda data: 8 * len(data))
-implements("bytea_bit_count")(lambda data: int.from_bytes(data, "big").bit_count())
+
+
+@implements("bytea_bit_count")
+def bit_count(data: bytes) -> int:
+    """How many bits are set."""
+    if len(data) > copies.SMALL:
+        return sum(map(bit_count, copies.slices(data, copies.SMALL)))
+    return int.from_bytes(data, "big").bit_count()
 
 
 def _checked_index(index: int, size: int) -> None:
@@ -152,10 +169,10 @@ def get_byte(data: bytes, index: int) -> int:
 
 
 @implements("byteaSetByte")
-def set_byte(data: bytes, index: int, value: int) -> bytes:
+def set_byte(data: bytes, index: int, value: int) -> Any:
     """With another byte at an offset."""
     _checked_index(index, len(data))
-    return data[:index] + bytes([value % 256]) + data[index + 1 :]
+    return overlay(data, bytes([value % 256]), index + 1, 1)
 
 
 @implements("byteaGetBit")
@@ -166,13 +183,13 @@ def get_bit(data: bytes, index: int) -> int:
 
 
 @implements("byteaSetBit")
-def set_bit(data: bytes, index: int, value: int) -> bytes:
+def set_bit(data: bytes, index: int, value: int) -> Any:
     """With another bit at an offset."""
     _checked_index(index, 8 * len(data))
     if value not in (0, 1):
         raise QueryError("new bit must be 0 or 1", "22023")
     byte = data[index // 8] & ~(1 << index % 8) | value << index % 8
-    return data[: index // 8] + bytes([byte]) + data[index // 8 + 1 :]
+    return set_byte(data, index // 8, byte)
 
 
 # ---------------------------------------------------------------- binary forms

@@ -8,9 +8,11 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.pgdata import unaccented
+from shardforge.turns import breathe
 
 CHARACTERS_MAX: Final = 255
 _CODES: Final = {
@@ -27,6 +29,7 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
         raise QueryError(f"levenshtein argument exceeds maximum length of {CHARACTERS_MAX} characters", "22023")
     row = [insert * count for count in range(len(target) + 1)]
     for place, letter in enumerate(source, 1):
+        breathe()
         before, row[0] = row[0], delete * place
         for at, other in enumerate(target, 1):
             kept = before + (0 if letter == other else change)
@@ -55,17 +58,19 @@ def _limited(found: int, most: int) -> int:
 @implements("soundex")
 def soundex(text: str) -> str:
     """A letter and three digits, alike for names that sound alike."""
-    letters = [letter for letter in text.upper() if "A" <= letter <= "Z"]
-    if not letters:
-        return ""
-    found = letters[0]
-    last = _CODES.get(letters[0], "")
-    for letter in letters[1:]:
-        code = _CODES.get(letter, "")
-        if code and code != last:
-            found += code
-        last = code
-    return found[:4].ljust(4, "0")
+    found = last = ""
+    for piece in copies.slices(text, copies.STRETCH):
+        for letter in piece.upper():
+            if "A" <= letter <= "Z":
+                code = _CODES.get(letter, "")
+                if not found:
+                    found = letter
+                elif code != last:
+                    found += code
+                last = code
+        if len(found) >= 4:
+            break
+    return found and found[:4].ljust(4, "0")
 
 
 implements("difference")(lambda one, other: sum(a == b for a, b in zip(soundex(one), soundex(other), strict=False)))
@@ -79,4 +84,4 @@ def _plain_letters() -> dict[int, str]:
 @implements("unaccent(text)")
 def unaccent(text: str) -> str:
     """Text without accents."""
-    return text if text.isascii() else text.translate(_plain_letters())
+    return text if text.isascii() else copies.translated(text, _plain_letters())

@@ -8,13 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import unsupported
 from shardforge.sql.functions.registry import implements
 from shardforge.storedtypes import kind_of
-from shardforge.turns import on_thread
+from shardforge.turns import breathe
 
-HASHED_AT_ONCE = 10_000
-"""Bytes: some two milliseconds. More are hashed on a thread."""
+HASHED_AT_ONCE = 12 * 200
+"""Bytes between two breaths: a whole number of rounds."""
 _MASK = 0xFFFFFFFF
 _START = 0x9E3779B9 + 3923095
 
@@ -45,6 +46,8 @@ def hash_bytes(data: bytes, seed: int = 0) -> int:
         b = b + int.from_bytes(data[at + 4 : at + 8], "little") & _MASK
         c = c + int.from_bytes(data[at + 8 : at + 12], "little") & _MASK
         a, b, c = _mixed(a, b, c)
+        if at and not at % HASHED_AT_ONCE:
+            breathe()
     a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
     b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
     c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # its lowest byte is the length's
@@ -63,14 +66,8 @@ def _signed(value: int, bits: int) -> int:
     return value - (1 << bits) if value >> (bits - 1) else value
 
 
-def _hashed(data: bytes, seed: int, bits: int) -> Any:
-    if len(data) <= HASHED_AT_ONCE:
-        return _signed(hash_bytes(data, seed), bits)
-    return on_thread(lambda: _signed(hash_bytes(data, seed), bits))
-
-
-implements("hashtext")(lambda text: _hashed(text.encode(), 0, 32))
-implements("hashtextextended")(lambda text, seed: _hashed(text.encode(), seed, 64))
+implements("hashtext")(lambda text: _signed(hash_bytes(copies.encoded(text)), 32))
+implements("hashtextextended")(lambda text, seed: _signed(hash_bytes(copies.encoded(text), seed), 64))
 
 
 # ---- partitions ----------------------------------------------------------------------------------

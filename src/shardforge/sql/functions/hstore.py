@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-import json
 import operator
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.hstore import Hstore, hstore_of
+from shardforge.sql.types.json import quote
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
 from shardforge.sql.types.values import Array, Jsonb, Record
+from shardforge.turns import each
 
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?")
 
 
-def _texts(items: Sequence[str | None]) -> Array:
+def _texts(items: Iterable[str | None]) -> Array:
     return Array(tuple(items))
 
 
@@ -34,10 +36,14 @@ def from_text(key: str | None, value: str | None) -> Hstore | None:
     return None if key is None else ((key, value),)
 
 
-def _named(pairs: Sequence[tuple[str | None, str | None]]) -> Hstore:
-    if any(key is None for key, _ in pairs):
+def _named(pairs: Iterable[tuple[str | None, str | None]]) -> Hstore:
+    return hstore_of((_not_null(key), value) for key, value in pairs)
+
+
+def _not_null(key: str | None) -> str:
+    if key is None:
         raise QueryError("null value not allowed for hstore key", "22004")
-    return hstore_of([(key, value) for key, value in pairs if key is not None])
+    return key
 
 
 @implements("hstore_from_arrays")
@@ -50,7 +56,7 @@ def from_arrays(keys: Array | None, values: Array | None) -> Hstore | None:
         raise QueryError("wrong number of array subscripts", "2202E")
     if len(items) != len(keys.elements):
         raise QueryError("arrays must have same bounds", "2202E")
-    return _named(list(zip(keys.elements, items, strict=True)))
+    return _named(zip(keys.elements, items, strict=True))
 
 
 @implements("hstore_from_array")
@@ -61,7 +67,8 @@ def from_array(items: Array) -> Hstore:
         raise QueryError(shape, "2202E")
     if len(items.elements) % 2:
         raise QueryError("array must have even number of elements", "2202E")
-    return _named(list(zip(items.elements[::2], items.elements[1::2], strict=True)))
+    in_turns = iter(items.elements)
+    return _named(zip(in_turns, in_turns, strict=True))
 
 
 @implements("hstore_from_record", context=True)
@@ -108,37 +115,42 @@ def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..
 # ---------------------------------------------------------------- asking
 
 
+def _by_name(value: Hstore) -> dict[str, str | None]:
+    return dict(each(value))
+
+
 @implements("hstore_fetchval")
 def fetch(value: Hstore, key: str) -> str | None:
     """The text under a name."""
-    return dict(value).get(key)
+    return _by_name(value).get(key)
 
 
 @implements("hstore_slice_to_array")
 def slice_array(value: Hstore, keys: Array) -> Array:
     """The texts under names."""
-    known = dict(value)
-    return Array(tuple([known.get(key) for key in keys.elements]), keys.dims, keys.lower)
+    known = _by_name(value)
+    return Array(tuple(map(known.get, each(keys.elements))), keys.dims, keys.lower)
 
 
 @implements("hstore_slice_to_hstore")
 def slice_pairs(value: Hstore, keys: Array) -> Hstore:
     """The pairs with these names."""
-    return tuple(pair for pair in value if pair[0] in keys.elements)
+    wanted = keys.members(None)
+    return tuple(pair for pair in each(value) if pair[0] in wanted)
 
 
-implements("hstore_exists")(lambda value, key: key in dict(value))
-implements("hstore_defined")(lambda value, key: dict(value).get(key) is not None)
-implements("hstore_exists_any")(lambda value, keys: any(key in dict(value) for key in keys.elements))
+implements("hstore_exists")(lambda value, key: key in _by_name(value))
+implements("hstore_defined")(lambda value, key: fetch(value, key) is not None)
+implements("hstore_exists_any")(lambda value, keys: bool(slice_pairs(value, keys)))
 implements("hstore_exists_all")(
-    lambda value, keys: all(key in dict(value) for key in keys.elements if key is not None),
+    lambda value, keys: len(slice_pairs(value, keys)) == len(keys.members(None)) - (None in keys.members(None))
 )
 
 
 @implements("hstore_contains")
 def contains(value: Hstore, other: Hstore) -> bool:
     """Whether it has every pair of the other."""
-    return set(other) <= set(value)
+    return not without_pairs(other, value)
 
 
 implements("hstore_contained")(lambda value, other: contains(other, value))
@@ -146,27 +158,40 @@ implements("hstore_contained")(lambda value, other: contains(other, value))
 # ---------------------------------------------------------------- changing
 
 implements("hstore_concat")(lambda value, other: hstore_of((*other, *value)))
-implements("hstore_delete")(lambda value, key: tuple(pair for pair in value if pair[0] != key))
-implements("hstore_delete_array")(lambda value, keys: tuple(pair for pair in value if pair[0] not in keys.elements))
-implements("hstore_delete_hstore")(lambda value, other: tuple(pair for pair in value if pair not in other))
+implements("hstore_delete")(lambda value, key: tuple(pair for pair in each(value) if pair[0] != key))
+
+
+@implements("hstore_delete_array")
+def without_names(value: Hstore, keys: Array) -> Hstore:
+    """Without the pairs that have these names."""
+    unwanted = keys.members(None)
+    return tuple(pair for pair in each(value) if pair[0] not in unwanted)
+
+
+@implements("hstore_delete_hstore")
+def without_pairs(value: Hstore, other: Hstore) -> Hstore:
+    """Without the pairs of the other."""
+    unwanted = set(each(other))
+    return tuple(pair for pair in each(value) if pair not in unwanted)
+
 
 # ---------------------------------------------------------------- taking apart
 
-implements("hstore_akeys")(lambda value: _texts([key for key, _ in value]))
-implements("hstore_avals")(lambda value: _texts([item for _, item in value]))
-implements("hstore_skeys")(lambda value: iter([key for key, _ in value]))
-implements("hstore_svals")(lambda value: iter([item for _, item in value]))
-implements("hstore_to_array")(lambda value: _texts([text for pair in value for text in pair]))
+implements("hstore_akeys")(lambda value: _texts([key for key, _ in each(value)]))
+implements("hstore_avals")(lambda value: _texts([item for _, item in each(value)]))
+implements("hstore_skeys")(lambda value: iter([key for key, _ in each(value)]))
+implements("hstore_svals")(lambda value: iter([item for _, item in each(value)]))
+implements("hstore_to_array")(lambda value: _texts([text for pair in each(value) for text in pair]))
 
 
 @implements("hstore_to_matrix")
 def to_matrix(value: Hstore) -> Array:
     """Rows of a name and its text."""
-    return Array(tuple(text for pair in value for text in pair), (len(value), 2), (1, 1)) if value else Array(())
+    return Array(tuple(text for pair in each(value) for text in pair), (len(value), 2), (1, 1)) if value else Array(())
 
 
 @implements("hstore_each")
-def each(value: Hstore) -> Iterator[tuple[str, str | None]]:
+def pair_rows(value: Hstore) -> Iterator[tuple[str, str | None]]:
     """The pairs as rows."""
     return iter(value)
 
@@ -177,20 +202,24 @@ def _loose(item: str | None) -> Any:
     return Decimal(item) if item is not None and _NUMBER.fullmatch(item) else item
 
 
+def _json_text(item: str | None) -> str:
+    return "null" if item is None else quote(item)
+
+
 def _loose_text(item: str | None) -> str:
     if item in ("t", "f"):
         return "true" if item == "t" else "false"
-    return item if item is not None and _NUMBER.fullmatch(item) else json.dumps(item, ensure_ascii=False)
+    return item if item is not None and _NUMBER.fullmatch(item) else _json_text(item)
 
 
 def _json(value: Hstore, text_of: Callable[[str | None], str]) -> str:
-    return "{" + ", ".join(f"{json.dumps(key, ensure_ascii=False)}: {text_of(item)}" for key, item in value) + "}"
+    return copies.enclosed("{", [f"{quote(key)}: {text_of(item)}" for key, item in each(value)], ", ", "}")
 
 
-implements("hstore_to_json")(lambda value: _json(value, lambda item: json.dumps(item, ensure_ascii=False)))
+implements("hstore_to_json")(lambda value: _json(value, _json_text))
 implements("hstore_to_json_loose")(lambda value: _json(value, _loose_text))
-implements("hstore_to_jsonb")(lambda value: Jsonb(dict(value)))
-implements("hstore_to_jsonb_loose")(lambda value: Jsonb({key: _loose(item) for key, item in value}))
+implements("hstore_to_jsonb")(lambda value: Jsonb(dict(each(value))))
+implements("hstore_to_jsonb_loose")(lambda value: Jsonb({key: _loose(item) for key, item in each(value)}))
 
 # ---------------------------------------------------------------- comparing
 

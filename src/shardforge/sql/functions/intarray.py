@@ -5,33 +5,39 @@ Source: PostgreSQL 15, contrib/intarray/_int_op.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from itertools import groupby
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.array import between, has_null, in_a_row
 from shardforge.sql.types.query_int import query_tree
-from shardforge.sql.types.values import Array
-from shardforge.turns import parts
+from shardforge.sql.types.values import Array, in_order
+from shardforge.turns import each
+
+
+def _has_nulls() -> QueryError:
+    return QueryError("array must not contain nulls", "22004")
 
 
 def _members(array: Array) -> frozenset[int]:
     """Raises: 22004."""
     found = array.members(None)
     if None in found:
-        raise QueryError("array must not contain nulls", "22004")
+        raise _has_nulls()
     return found
 
 
 def _items(array: Array) -> tuple[int, ...]:
     """Raises: 22004."""
-    _members(array)
+    if has_null(array.elements):
+        raise _has_nulls()
     return array.elements
 
 
-def _sorted(numbers: Iterable[int], *, descending: bool = False) -> tuple[int, ...]:
-    return tuple(sorted(numbers, reverse=descending))
+def _sorted(numbers: Collection[int], *, descending: bool = False) -> tuple[int, ...]:
+    return tuple(in_order(numbers, None, descending))
 
 
 implements("_int_contains")(lambda one, other: _members(one) >= _members(other))
@@ -45,8 +51,8 @@ implements("intset_subtract")(lambda one, other: Array(_sorted(_members(one) - _
 implements("intset_union_elem")(lambda array, number: Array(_sorted(_members(array) | {number})))
 implements("intset")(lambda number: Array((number,)))
 implements("icount")(len)
-implements("intarray_push_elem")(lambda array, number: Array((*_items(array), number)))
-implements("intarray_push_array")(lambda one, other: Array(_items(one) + _items(other)))
+implements("intarray_push_elem")(lambda array, number: Array(in_a_row(_items(array), (number,))))
+implements("intarray_push_array")(lambda one, other: Array(in_a_row(_items(one), _items(other))))
 
 
 @implements("sort")
@@ -65,19 +71,19 @@ implements("sort_desc")(lambda array: sort(array, "desc"))
 @implements("uniq")
 def uniq(array: Array) -> Array:
     """Without the numbers that are equal to the one before them."""
-    return Array(tuple([number for number, _ in groupby(item for part in parts(_items(array)) for item in part)]))
+    return Array(tuple(number for number, _ in groupby(each(_items(array)))))
 
 
 @implements("intarray_del_elem")
 def without(array: Array, number: int) -> Array:
     """Without a number."""
-    return Array(tuple([item for part in parts(_items(array)) for item in part if item != number]))
+    return Array(tuple(item for item in each(_items(array)) if item != number))
 
 
 @implements("idx")
 def idx(array: Array, number: int) -> int:
     """Where a number comes first, from 1; 0 if it is not there."""
-    return array.elements.index(number) + 1 if number in _members(array) else 0
+    return next((at for at, item in enumerate(each(_items(array)), 1) if item == number), 0)
 
 
 @implements("subarray")
@@ -86,7 +92,7 @@ def subarray(array: Array, start: int, length: int = 0) -> Array:
     items = _items(array)
     first = start - 1 if start > 0 else start + len(items) if start < 0 else 0
     end = len(items) + length if length <= 0 else first + length
-    return Array(items[max(first, 0) : max(end, 0)])
+    return Array(between(items, max(first, 0), min(max(end, 0), len(items))))
 
 
 def _holds(tree: tuple[Any, ...], numbers: frozenset[int]) -> bool:

@@ -7,10 +7,11 @@ Source: PostgreSQL 15, section 9.16, and src/backend/utils/adt/jsonfuncs.c.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from json.encoder import encode_basestring as quote
 
+from shardforge import copies
 from shardforge.sql.functions.json_binary import array_index, bad_parameter
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.json import quote
 from shardforge.sql.types.json_outline import outline
 from shardforge.sql.types.json_text import Node, scan
 from shardforge.sql.types.values import Array
@@ -157,9 +158,9 @@ def _stripped(text: str, node: Node) -> str:
     breathe()
     if node.kind == "object":
         parts = [f"{quote(name)}:{_stripped(text, item)}" for name, item in node.fields if item.kind != "null"]
-        return "{" + ",".join(parts) + "}"
+        return copies.enclosed("{", parts, ",", "}")
     if node.kind == "array":
-        return f"[{','.join(_stripped(text, item) for item in node.items)}]"
+        return copies.enclosed("[", [_stripped(text, item) for item in node.items], ",", "]")
     return quote(node.text) if node.kind == "string" else text[node.start : node.end]
 
 

@@ -6,16 +6,16 @@ Source: PostgreSQL 15, section 9.21.
 
 from __future__ import annotations
 
-from json.encoder import encode_basestring as quote
 from typing import Any
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_build import json_writer, jsonb_builder, key_text
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.json import ordered_object
+from shardforge.sql.types.json import ordered_object, quote
 from shardforge.sql.types.values import Jsonb
 
 
@@ -43,7 +43,7 @@ def _json_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImpleme
 
     def final(state: _State) -> str | None:
         separator = ", \n " if spread else ", "
-        return f"[{separator.join(state.parts)}]" if state.parts else None
+        return copies.enclosed("[", state.parts, separator, "]") if state.parts else None
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 
@@ -75,7 +75,7 @@ def _json_object_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggregate
         return state
 
     def final(state: _State) -> str | None:
-        return "{ " + ", ".join(state.parts) + " }" if state.parts else None
+        return copies.enclosed("{ ", state.parts, ", ", " }") if state.parts else None
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 

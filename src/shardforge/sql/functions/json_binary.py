@@ -187,7 +187,7 @@ def contains(whole: Jsonb, part: Jsonb) -> bool:
     """whole @> part. At the root an array may contain a bare scalar."""
     a, b = whole.value, part.value
     if isinstance(a, list) and is_scalar(b):
-        return any(_same_scalar(item, b) for item in a)
+        return any(_same_scalar(item, b) for some in parts(a) for item in some)
     return _contains(a, b)
 
 

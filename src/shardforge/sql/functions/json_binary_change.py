@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from json.encoder import encode_basestring as quote
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.json_binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.json import format_tree, ordered_object
-from shardforge.sql.types.values import Array, Jsonb, JsonTree
-from shardforge.turns import breathe
+from shardforge.sql.types.json import format_tree, ordered_object, quote
+from shardforge.sql.types.values import Array, Jsonb, JsonTree, members_of
+from shardforge.turns import breathe, each
 
 _INDENT = "    "
 
@@ -25,7 +25,7 @@ def concat(a: Jsonb, b: Jsonb) -> Jsonb:
     """a || b: objects merge, anything else becomes one array."""
     left, right = a.value, b.value
     if isinstance(left, dict) and isinstance(right, dict):
-        return Jsonb(ordered_object([*left.items(), *right.items()]))
+        return Jsonb(ordered_object([*members_of(left), *members_of(right)]))
     return Jsonb([*_as_list(left), *_as_list(right)])
 
 
@@ -49,16 +49,16 @@ def delete_array(value: Jsonb, keys: Array) -> Jsonb:
     """value - keys."""
     if len(keys.dims) > 1:
         raise QueryError("wrong number of array subscripts", "2202E")
-    return _delete_all(value, {key for key in keys.elements if key is not None})
+    return _delete_all(value, {key for key in each(keys.elements) if key is not None})
 
 
 def _delete_all(value: Jsonb, keys: set[str]) -> Jsonb:
     _refuse_scalar(value, "cannot delete from scalar")
     tree = value.value
     if isinstance(tree, dict):
-        return Jsonb({key: item for key, item in tree.items() if key not in keys})
+        return Jsonb({key: item for key, item in members_of(tree) if key not in keys})
     assert isinstance(tree, list), "scalars were refused"
-    return Jsonb([item for item in tree if not (isinstance(item, str) and item in keys)])
+    return Jsonb([item for item in each(tree) if not (isinstance(item, str) and item in keys)])
 
 
 @implements("jsonb_delete_idx")
@@ -130,7 +130,7 @@ class _Setter:
             if not last:
                 return {**tree, key: self.apply(tree[key], level + 1)}
             if self.change is _Change.DELETE:
-                return {k: v for k, v in tree.items() if k != key}
+                return {k: v for k, v in members_of(tree) if k != key}
             if self.change.inserts:
                 raise QueryError(
                     "cannot replace existing key",
@@ -139,9 +139,9 @@ class _Setter:
                 )
             return {**tree, key: self.new}
         if last and self.change.creates:
-            return ordered_object([*tree.items(), (key, self.new)])
+            return ordered_object([*members_of(tree), (key, self.new)])
         if not last and self.change is _Change.ASSIGN:
-            return ordered_object([*tree.items(), (key, self.missing(level + 1))])
+            return ordered_object([*members_of(tree), (key, self.missing(level + 1))])
         return tree
 
     def in_array(self, tree: list[JsonTree], level: int) -> JsonTree:
@@ -303,8 +303,7 @@ def _pretty(tree: JsonTree, indent: str) -> str:
         opening, closing = "[", "]"
     else:
         return format_tree(tree)
-    body = ",\n".join(lines)
-    return f"{opening}\n{body}\n{indent}{closing}" if lines else f"{opening}\n{indent}{closing}"
+    return copies.enclosed(opening + "\n" if lines else opening, lines, ",\n", f"\n{indent}{closing}")
 
 
 @implements("jsonb_pretty")

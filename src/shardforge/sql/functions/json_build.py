@@ -7,12 +7,12 @@ they are NaN or infinite; a record becomes an object by its field names. Source:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from functools import lru_cache
-from json.encoder import encode_basestring as quote
 from typing import Any
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -25,9 +25,10 @@ from shardforge.sql.types.datetime_text import (
     format_timestamp,
     format_timestamptz,
 )
-from shardforge.sql.types.json import format_jsonb, json_number, ordered_object, parse_tree
+from shardforge.sql.types.json import format_jsonb, json_number, ordered_object, parse_tree, quote
 from shardforge.sql.types.timezone import session_zone
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.sql.types.values import Array, Jsonb, JsonTree, LongJsonb, Record
+from shardforge.turns import bury, each
 
 Writer = Callable[[TypeSettings, Any], str]
 Builder = Callable[[TypeSettings, Any], JsonTree]
@@ -95,13 +96,12 @@ def _write_item(write: Writer, settings: TypeSettings, value: Any) -> str:
 def _write_array(write: Writer, settings: TypeSettings, value: Array, separator: str) -> str:
     if not value.dims:
         return "[]"
-    texts = [_write_item(write, settings, item) for item in value.elements]
-    inner = value.dims[1:]
-    if inner:
-        size = len(texts) // value.dims[0]
-        rows = [texts[i : i + size] for i in range(0, len(texts), size)]
-        texts = [nested(row, inner, lambda parts: f"[{','.join(parts)}]") for row in rows]
-    return f"[{separator.join(texts)}]"
+    texts = ["null" if item is None else write(settings, item) for item in each(value.elements)]
+    for size in reversed(value.dims[1:]):
+        texts = [copies.enclosed("[", texts[i : i + size], ",", "]") for i in each(range(0, len(texts), size))]
+    found = copies.enclosed("[", texts, separator, "]")
+    bury(texts)
+    return found
 
 
 def _write_record(settings: TypeSettings, value: Any) -> str:
@@ -114,7 +114,7 @@ def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
         f"{quote(name)}:{_write_item(json_writer(oid), settings, item)}"
         for name, oid, item in zip(value.names, value.types, value, strict=True)
     ]
-    return "{" + separator.join(fields) + "}"
+    return copies.enclosed("{", fields, separator, "}")
 
 
 @lru_cache(maxsize=512)
@@ -151,8 +151,8 @@ def _number_builder(oid: int) -> Builder:
 
 def _array_builder(build: Builder) -> Builder:
     def make(settings: TypeSettings, value: Array) -> JsonTree:
-        items = [None if item is None else build(settings, item) for item in value.elements]
-        tree: JsonTree = nested(items, value.dims, list) if value.dims else []
+        items = [None if item is None else build(settings, item) for item in each(value.elements)]
+        tree: JsonTree = nested(items, value.dims, lambda some: some) if value.dims else []
         return tree
 
     return make
@@ -182,7 +182,9 @@ def to_json(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]
 def to_jsonb(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jsonb]:
     """Any value as jsonb."""
     build = jsonb_builder(arg_types[0])
-    return lambda ctx, value: Jsonb(build(ctx.settings, value))
+    if not types.is_array(arg_types[0]):
+        return lambda ctx, value: Jsonb(build(ctx.settings, value))
+    return lambda ctx, value: (Jsonb if len(value) <= copies.STRETCH else LongJsonb)(build(ctx.settings, value))
 
 
 @implements("row_to_json", context=True)
@@ -239,12 +241,12 @@ def _even(name: str, count: int) -> None:
 @implements("json_build_object", context=True, typed=True)
 def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
     """A json object of alternating keys and values."""
-    writers = [json_writer(oid) for oid in arg_types]
+    writers = [json_writer(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> str:
         _even("json_build_object", len(values))
         parts = []
-        for at in range(0, len(values), 2):
+        for at in each(range(0, len(values), 2)):
             if values[at] is None:
                 raise QueryError(
                     f"argument {at + 1} cannot be null",
@@ -253,7 +255,7 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
                 )
             key = quote(key_text(ctx.settings, arg_types[at], values[at]))
             parts.append(f"{key} : {_write_item(writers[at + 1], ctx.settings, values[at + 1])}")
-        return "{" + ", ".join(parts) + "}"
+        return copies.enclosed("{", parts, ", ", "}")
 
     return call
 
@@ -261,12 +263,12 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
 @implements("jsonb_build_object", context=True, typed=True)
 def jsonb_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jsonb]:
     """A jsonb object of alternating keys and values."""
-    builders = [jsonb_builder(oid) for oid in arg_types]
+    builders = [jsonb_builder(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> Jsonb:
         _even("jsonb_build_object", len(values))
         pairs: list[tuple[str, JsonTree]] = []
-        for at in range(0, len(values), 2):
+        for at in each(range(0, len(values), 2)):
             if values[at] is None:
                 raise QueryError(f"argument {at + 1}: key must not be null", "22023")
             item = values[at + 1]
@@ -284,11 +286,11 @@ def jsonb_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callabl
 @implements("json_build_array", context=True, typed=True)
 def json_build_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
     """A json array of the arguments."""
-    writers = [json_writer(oid) for oid in arg_types]
+    writers = [json_writer(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> str:
-        parts = [_write_item(write, ctx.settings, value) for write, value in zip(writers, values, strict=True)]
-        return f"[{', '.join(parts)}]"
+        parts = [_write_item(write, ctx.settings, value) for write, value in zip(writers, each(values), strict=True)]
+        return copies.enclosed("[", parts, ", ", "]")
 
     return call
 
@@ -296,13 +298,13 @@ def json_build_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[
 @implements("jsonb_build_array", context=True, typed=True)
 def jsonb_build_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jsonb]:
     """A jsonb array of the arguments."""
-    builders = [jsonb_builder(oid) for oid in arg_types]
+    builders = [jsonb_builder(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> Jsonb:
         return Jsonb(
             [
                 None if value is None else build(ctx.settings, value)
-                for build, value in zip(builders, values, strict=True)
+                for build, value in zip(builders, each(values), strict=True)
             ]
         )
 
@@ -336,34 +338,36 @@ def empty_jsonb_array() -> Jsonb:
 # Objects of text arrays -------------------------------------------------------------------------------
 
 
-def _pairs(array: Array) -> list[tuple[str, str | None]]:
-    items: Sequence[Any] = array.elements
+def _pairs(array: Array) -> Iterator[tuple[str, str | None]]:
+    items = array.elements
     if len(array.dims) > 2:
         raise QueryError("wrong number of array subscripts", "2202E")
     if len(array.dims) == 2 and array.dims[1] != 2:
         raise QueryError("array must have two columns", "2202E")
     if len(items) % 2:
         raise QueryError("array must have even number of elements", "2202E")
-    return _checked_keys(items[::2], items[1::2])
+    in_turns = iter(each(items))
+    return _checked_keys(zip(in_turns, in_turns, strict=True))
 
 
-def _two_arrays(keys: Array, values: Array) -> list[tuple[str, str | None]]:
+def _two_arrays(keys: Array, values: Array) -> Iterator[tuple[str, str | None]]:
     if len(keys.dims) > 1 or len(keys.dims) != len(values.dims):
         raise QueryError("wrong number of array subscripts", "2202E")
     if len(keys.elements) != len(values.elements):
         raise QueryError("mismatched array dimensions", "2202E")
-    return _checked_keys(keys.elements, values.elements)
+    return _checked_keys(zip(each(keys.elements), values.elements, strict=True))
 
 
-def _checked_keys(keys: Sequence[Any], values: Sequence[Any]) -> list[tuple[str, str | None]]:
-    if None in keys:
-        raise QueryError("null value not allowed for object key", "22004")
-    return list(zip(keys, values, strict=True))
+def _checked_keys(pairs: Iterable[tuple[Any, Any]]) -> Iterator[tuple[str, str | None]]:
+    for pair in pairs:
+        if pair[0] is None:
+            raise QueryError("null value not allowed for object key", "22004")
+        yield pair
 
 
-def _json_of_pairs(pairs: list[tuple[str, str | None]]) -> str:
+def _json_of_pairs(pairs: Iterator[tuple[str, str | None]]) -> str:
     parts = [f"{quote(k)} : {'null' if v is None else quote(v)}" for k, v in pairs]
-    return "{" + ", ".join(parts) + "}"
+    return copies.enclosed("{", parts, ", ", "}")
 
 
 @implements("json_object")

@@ -18,6 +18,7 @@ from shardforge.sql.functions.math import numeric_int4
 from shardforge.sql.functions.numeric import numeric_mul, numeric_round
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import EXACT, rescaled
+from shardforge.turns import breathe, each
 
 _KEYWORDS = (
     "EEEE",
@@ -173,6 +174,7 @@ def parse_picture(text: str) -> Picture:
     picture = Picture()
     at = 0
     while at < len(text):
+        breathe()
         keyword = next((word for word in _KEYWORDS if text.startswith((word, word.lower()), at)), None)
         if keyword is not None:
             written = text[at : at + len(keyword)]
@@ -182,6 +184,7 @@ def parse_picture(text: str) -> Picture:
         elif text[at] == '"':
             at += 1
             while at < len(text) and text[at] != '"':
+                breathe()
                 at += text[at] == "\\" and at + 1 < len(text)
                 picture.nodes.append((text[at], False))
                 at += 1
@@ -247,7 +250,7 @@ class _Writer:
 
     def write(self) -> str:
         """The whole text."""
-        for node, is_keyword in self.picture.nodes:
+        for node, is_keyword in each(self.picture.nodes):
             if self.finished:
                 break
             if is_keyword:

@@ -14,6 +14,7 @@ from shardforge.sql.functions.numeric import numeric_mul
 from shardforge.sql.functions.numeric_math import numeric_power
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import numeric_coercion, parse_numeric
+from shardforge.turns import each
 
 _DATA = "0123456789.,+-"
 _DIGITS = "0123456789"
@@ -35,7 +36,7 @@ class _Reader:
 
     def read(self) -> str:
         """The number's text, in numeric's syntax."""
-        for node, is_keyword in self.picture.nodes:
+        for node, is_keyword in each(self.picture.nodes):
             if self.at >= len(self.text):
                 break
             if not is_keyword:

@@ -11,10 +11,11 @@ import re
 from collections.abc import Callable
 from functools import lru_cache, partial
 
+from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.keys import folded
 from shardforge.sql.functions.matching import compiled, escaped
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import lower
 from shardforge.turns import breathe, each
 
 Matcher = Callable[[str], object]
@@ -100,7 +101,7 @@ def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
         return lambda text: text.startswith(head)
     if len(inner) == 1 and not head and not tail:
         only = inner[0]
-        return lambda text: only in text
+        return lambda text: only in text if len(text) <= copies.PIECE else copies.find(text, only) >= 0
     begin, rest = len(head), len(tail)
 
     def match(text: str) -> bool:
@@ -108,8 +109,8 @@ def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
         if at > end or not text.startswith(head) or not text.endswith(tail):
             return False
         for part in inner:
-            at = text.find(part, at, end)
-            if at < 0:
+            at = text.find(part, at, end) if end <= copies.PIECE else copies.find(text, part, at)
+            if not 0 <= at <= end - len(part):
                 return False
             at += len(part)
         return True
@@ -166,13 +167,13 @@ def textnlike(text: str, pattern: str) -> bool:
 @implements("texticlike", "nameiclike")
 def texticlike(text: str, pattern: str) -> bool:
     """text ILIKE pattern."""
-    return bool(like_matcher(lower(pattern))(lower(text)))
+    return bool(like_matcher(folded(pattern))(folded(text)))
 
 
 @implements("texticnlike", "nameicnlike")
 def texticnlike(text: str, pattern: str) -> bool:
     """text NOT ILIKE pattern."""
-    return not like_matcher(lower(pattern))(lower(text))
+    return not like_matcher(folded(pattern))(folded(text))
 
 
 @implements("bytealike")

@@ -12,12 +12,14 @@ import re
 import secrets
 from collections.abc import Callable
 from functools import partial
-from operator import xor
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.registry import implements
-from shardforge.turns import on_thread
+from shardforge.sql.functions.text import concatenate
+from shardforge.turns import breathe, on_thread
 
 RANDOM_BYTES_MAX: Final = 1024
 _ITOA64: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -25,7 +27,7 @@ _ITOA64: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 
 def as_bytes(value: str | bytes) -> bytes:
     """The functions take text and bytea alike."""
-    return value.encode() if isinstance(value, str) else value
+    return copies.encoded(value) if isinstance(value, str) else value
 
 
 # ---------------------------------------------------------------- digests
@@ -40,14 +42,15 @@ def _hash(name: str) -> Callable[..., Any]:
 @implements("pg_digest")
 def digest(data: str | bytes, name: str) -> bytes:
     """The digest of data."""
-    made: bytes = _hash(name)(as_bytes(data)).digest()
+    made: bytes = digested(_hash(name), as_bytes(data)).digest()
     return made
 
 
 @implements("pg_hmac")
 def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
     """The keyed digest of data."""
-    return hmac.new(as_bytes(key), as_bytes(data), _hash(name)).digest()
+    made: bytes = digested(partial(hmac.new, as_bytes(key), digestmod=_hash(name)), as_bytes(data)).digest()
+    return made
 
 
 # ---------------------------------------------------------------- passwords
@@ -69,7 +72,7 @@ def _blowfish(password: str, salt: str) -> str:
     import bcrypt
 
     try:
-        hashed = bcrypt.hashpw(password.encode()[:72], salt[:29].encode())
+        hashed = bcrypt.hashpw(password[:72].encode()[:72], salt[:29].encode())
     except ValueError:
         raise QueryError("invalid salt", "22023") from None
     return salt[:4] + hashed[4:].decode()
@@ -77,9 +80,12 @@ def _blowfish(password: str, salt: str) -> str:
 
 def _md5(password: bytes, salt: bytes) -> str:
     """FreeBSD's scheme: a thousand rounds of MD5, and an alphabet of its own."""
+    hash_of = partial(hashlib.md5, usedforsecurity=False)
 
     def md5(data: bytes) -> bytes:
-        return hashlib.md5(data, usedforsecurity=False).digest()
+        breathe()
+        made: bytes = digested(hash_of, data).digest()
+        return made
 
     inner = md5(password + salt + password)
     first = password + b"$1$" + salt + (inner * (len(password) // 16 + 1))[: len(password)]
@@ -158,12 +164,15 @@ def encrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     cipher, block, padded = _cipher(name, key, start)
     if padded:
         fill = block - len(data) % block
-        data += bytes([fill]) * fill
+        data = concatenate(data, bytes([fill]) * fill)
     if len(data) % block:
         raise QueryError("encrypt error: Encryption failed", "39000")
-    encryptor = cipher.encryptor()
-    made: bytes = encryptor.update(data) + encryptor.finalize()
-    return made
+    return _through(cipher.encryptor(), data)
+
+
+def _through(cipher: Any, data: bytes) -> bytes:
+    """What an encryptor or a decryptor makes of whole blocks."""
+    return copies.joined([*map(cipher.update, copies.slices(data, copies.SMALL)), cipher.finalize()])
 
 
 @implements("pg_decrypt")
@@ -178,28 +187,31 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     cipher, block, padded = _cipher(name, key, start)
     if len(data) % block:
         raise QueryError("decrypt error: Decryption failed", "39000")
-    decryptor = cipher.decryptor()
-    plain: bytes = decryptor.update(data) + decryptor.finalize()
+    plain = _through(cipher.decryptor(), data)
     if not padded:
         return plain
     fill = plain[-1] if plain else 0
     if not 0 < fill <= block or plain[-fill:] != bytes([fill]) * fill:
         raise QueryError("decrypt error: Decryption failed", "39000")
-    return plain[:-fill]
+    return copies.part(plain, 0, len(plain) - fill)
 
 
 def feedback(key: bytes, data: bytes) -> bytes:
-    """AES in cipher feedback mode, from a block of zeros on."""
+    """AES in cipher feedback mode, from a block of zeros on.
+
+    The key stream of that mode is what CBC makes of a block of zeros followed by the data.
+    """
     from cryptography.hazmat.primitives.ciphers import Cipher, modes
     from cryptography.hazmat.primitives.ciphers.algorithms import AES
 
-    encrypt = Cipher(AES(key), modes.ECB()).encryptor().update
-    made, last = [], bytes(16)
-    for at in range(0, len(data), 16):
-        part = data[at : at + 16]
-        last = bytes(map(xor, encrypt(last), part))
-        made.append(last)
-    return b"".join(made)
+    encrypt = Cipher(AES(key), modes.CBC(bytes(16))).encryptor().update
+    made, stream = [], encrypt(bytes(16))
+    for piece in copies.slices(data, copies.SMALL):
+        stream += encrypt(piece)
+        mixed = int.from_bytes(piece, "little") ^ int.from_bytes(stream[: len(piece)], "little")
+        made.append(mixed.to_bytes(len(piece), "little"))
+        stream = stream[len(piece) :]
+    return copies.joined(made)
 
 
 # ---------------------------------------------------------------- random

@@ -13,9 +13,12 @@ import re
 import secrets
 import zlib
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.functions.encoding import digested, encode_base64
 from shardforge.sql.functions.pgcrypto import as_bytes, feedback
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
@@ -43,8 +46,8 @@ def _options(text: str) -> dict[str, str]:
     return found
 
 
-def _packet(tag: int, body: bytes) -> bytes:
-    return bytes((0xC0 | tag, 255)) + len(body).to_bytes(4, "big") + body
+def _packet(tag: int, *body: bytes) -> bytes:
+    return copies.joined([bytes((0xC0 | tag, 255)), sum(map(len, body)).to_bytes(4, "big"), *body])
 
 
 def _compressed(packet: bytes, algorithm: str) -> bytes:
@@ -53,7 +56,9 @@ def _compressed(packet: bytes, algorithm: str) -> bytes:
     if algorithm not in ("1", "2"):
         raise QueryError("Unsupported compression algorithm", "39000")
     deflate = zlib.compressobj(wbits=-15 if algorithm == "1" else 15)
-    return _packet(8, bytes((int(algorithm),)) + deflate.compress(packet) + deflate.flush())
+    return _packet(
+        8, bytes((int(algorithm),)), *map(deflate.compress, copies.slices(packet, copies.SMALL)), deflate.flush()
+    )
 
 
 @implements("pgp_sym_encrypt_text", "pgp_sym_encrypt_bytea")
@@ -67,15 +72,15 @@ def encrypt_for_password(data: str | bytes, password: str, options: str = "") ->
     salt = secrets.token_bytes(8)
     repeated = salt + password.encode()
     total = max(65536, len(repeated))
-    key = hashlib.sha256((repeated * (total // len(repeated) + 1))[:total]).digest()[:size]
+    key = digested(hashlib.sha256, (repeated * -(-total // len(repeated)))[:total]).digest()[:size]
     kind = b"t" if isinstance(data, str) else b"b"
-    plain = _compressed(_packet(11, kind + bytes(5) + as_bytes(data)), chosen.get("compress-algo", "0"))
+    plain = _compressed(_packet(11, kind, bytes(5), as_bytes(data)), chosen.get("compress-algo", "0"))
     start = secrets.token_bytes(16)
     start += start[-2:]
-    end = b"\xd3\x14"
-    plain += end + hashlib.sha1(start + plain + end, usedforsecurity=False).digest()
-    secret = b"\x01" + feedback(key, start + plain)
-    return _packet(3, bytes((4, number, 3, _SHA256)) + salt + bytes((_COUNT,))) + _packet(18, secret)
+    checked = copies.joined([start, plain, b"\xd3\x14"])
+    check = digested(partial(hashlib.sha1, usedforsecurity=False), checked).digest()
+    secret = _packet(18, b"\x01", feedback(key, copies.joined([checked, check])))
+    return copies.joined([_packet(3, bytes((4, number, 3, _SHA256)), salt, bytes((_COUNT,))), secret])
 
 
 def _opened(read: Callable[[], Any]) -> bytes:
@@ -88,7 +93,7 @@ def _opened(read: Callable[[], Any]) -> bytes:
 
 def _text(data: bytes) -> str:
     try:
-        return data.decode()
+        return copies.decoded(data)
     except UnicodeDecodeError:
         raise QueryError("Not text data", "39000") from None
 
@@ -146,14 +151,25 @@ _ARMOR: Final = re.compile(
 )
 
 
-def _checksum(data: bytes) -> bytes:
-    value = 0xB704CE
-    for byte in data:
-        value ^= byte << 16
+@cache
+def _remainders() -> list[int]:
+    """CRC-24's remainder for each byte."""
+    found = []
+    for byte in range(256):
+        value = byte << 16
         for _ in range(8):
             value <<= 1
             if value & 0x1000000:
                 value ^= 0x1864CFB
+        found.append(value)
+    return found
+
+
+def _checksum(data: bytes) -> bytes:
+    value, remainders = 0xB704CE, _remainders()
+    for piece in copies.slices(data, copies.STRETCH):
+        for byte in piece:
+            value = (value & 0xFFFF) << 8 ^ remainders[value >> 16 ^ byte]
     return value.to_bytes(3, "big")
 
 
@@ -161,19 +177,10 @@ def _checksum(data: bytes) -> bytes:
 def armor(data: bytes, keys: Array | None = None, values: Array | None = None) -> str:
     """Data as text, with headers."""
     headers = zip(keys.elements, values.elements, strict=False) if keys is not None and values is not None else ()
-    text = base64.b64encode(data).decode()
-    lines = [text[at : at + 76] for at in range(0, len(text), 76)]
-    return "\n".join(
-        (
-            "-----BEGIN PGP MESSAGE-----",
-            *(f"{key}: {value}" for key, value in headers),
-            "",
-            *lines,
-            f"={base64.b64encode(_checksum(data)).decode()}",
-            "-----END PGP MESSAGE-----",
-            "",
-        )
-    )
+    first = "".join(["-----BEGIN PGP MESSAGE-----\n", *(f"{key}: {value}\n" for key, value in headers), "\n"])
+    lines = encode_base64(data)
+    last = f"={base64.b64encode(_checksum(data)).decode()}\n-----END PGP MESSAGE-----\n"
+    return copies.enclosed(first, [lines], "", last if lines[-1:] in ("", "\n") else "\n" + last)
 
 
 def _armored(text: str) -> re.Match[str]:

@@ -6,12 +6,12 @@ Lengths and positions count characters. Source: PostgreSQL 15, src/backend/utils
 from __future__ import annotations
 
 import re
-import unicodedata
-from collections.abc import Callable
+from collections.abc import Iterator
+from itertools import chain
 from typing import Any
 
 from shardforge import copies
-from shardforge.copies import PIECE
+from shardforge.copies import PIECE, SMALL, STRETCH
 from shardforge.errors import QueryError
 from shardforge.keys import folded
 from shardforge.sql.functions.registry import implements
@@ -31,6 +31,12 @@ def _too_large() -> QueryError:
     return QueryError("requested length too large", "54000")
 
 
+def check_length(length: int) -> None:
+    """Refuse a result of so many characters if no text can hold it. Raises: 54000."""
+    if length > LENGTH_BYTES_MAX:
+        raise QueryError("out of memory", "54000", detail=f"Cannot enlarge string buffer to {length} bytes.")
+
+
 def text_array(values: list[str | None] | list[str]) -> Array:
     """A text[] of one dimension."""
     return Array(tuple(values))
@@ -39,22 +45,18 @@ def text_array(values: list[str | None] | list[str]) -> Array:
 # ---------------------------------------------------------------- case, length, order
 
 
-def _simple(text: str, change: Callable[[str], str]) -> str:
-    """Each character by Unicode's simple case mapping: one that would become two stays."""
-    return "".join([c if len(changed := change(c)) != 1 else changed for c in text])
-
-
 @implements("upper")
 def upper(text: str) -> str:
-    """Upper case, character by character."""
-    return text.upper() if text.isascii() else _simple(text, str.upper)
+    """Upper case, character by character: one that would become two stays."""
+    if len(text) > STRETCH:
+        return copies.changed(text, upper)
+    whole = text.upper()
+    if len(whole) == len(text):
+        return whole
+    return "".join([changed if len(changed := c.upper()) == 1 else c for c in text])
 
 
-@implements("lower")
-def lower(text: str) -> str:
-    """Lower case, character by character."""
-    return folded(text)
-
+implements("lower")(folded)
 
 _WORD = re.compile(r"[^\W_]+")
 
@@ -62,36 +64,46 @@ _WORD = re.compile(r"[^\W_]+")
 @implements("initcap")
 def initcap(text: str) -> str:
     """The first letter of each word (letters and digits) in upper case, the others in lower."""
-    return _WORD.sub(_capitalized, text)
+    if len(text) <= STRETCH:
+        return _WORD.sub(_capitalized, text)
+    # Each piece is read with the character before it, which says whether it begins amid a word.
+    return copies.grown(
+        _WORD.sub(_capitalized, (text[at - 1] if at else " ") + piece)[1:]
+        for at, piece in zip(range(0, len(text), STRETCH), copies.slices(text, STRETCH), strict=True)
+    )
 
 
 def _capitalized(word: re.Match[str]) -> str:
     breathe()
-    return upper(word[0][0]) + lower(word[0][1:])
+    return upper(word[0][0]) + folded(word[0][1:])
+
+
+@implements("textoctetlen", "bpcharoctetlen")
+def octet_length(text: str) -> int:
+    """Bytes of the text in UTF-8."""
+    if text.isascii():
+        return len(text)
+    return len(text.encode()) if len(text) <= SMALL else sum(map(octet_length, copies.slices(text, SMALL)))
 
 
 implements("textlen")(len)
-implements("textoctetlen")(lambda text: len(text) if text.isascii() else len(text.encode()))
-implements("bit_length(text)")(lambda text: 8 * len(text.encode()))
-implements("bpcharlen")(lambda text: len(text.rstrip(" ")))
-implements("bpcharoctetlen")(lambda text: len(text.encode()))
+implements("bit_length(text)")(lambda text: 8 * octet_length(text))
 implements("text_reverse")(copies.backwards)
 
 
 @implements("repeat")
 def repeat(text: str, count: int) -> str:
     """`count` copies; none when negative."""
-    if count > 0 and len(text.encode()) * count > LENGTH_BYTES_MAX:
+    if count > 0 and octet_length(text) * count > LENGTH_BYTES_MAX:
         raise _too_large()
-    at_once = PIECE // max(len(text), 1) or 1
-    if count <= at_once:
-        return text * count
-    found, piece = "", text * at_once
-    for _ in range(count // at_once):
-        found += piece
-        breathe()
-    found += text * (count % at_once)  # in place: `found + ...` would be a copy
-    return found
+    return text * count if len(text) * count <= PIECE else copies.grown(_cycled(text, len(text) * count))
+
+
+def _cycled(text: str, length: int) -> Iterator[str]:
+    """The first `length` characters of the endlessly repeated text, in pieces with a breath after each."""
+    block = text * (min(length, PIECE) // len(text) or 1)
+    for at in range(0, length, len(block)):
+        yield from copies.slices(block[: length - at], PIECE)
 
 
 @implements("ascii")
@@ -117,34 +129,75 @@ def character(code: int) -> str:
 # ---------------------------------------------------------------- parts
 
 
-def _substring(value: Any, start: int, length: int) -> Any:
+def section(value: Any, start: int, end: int) -> Any:
+    """`value[start:end]` of text or bytes; neither bound is negative."""
+    if len(value) <= PIECE:
+        return value[start:end]
+    end = min(end, len(value))
+    return copies.cut(value, start, end) if isinstance(value, str) else copies.part(value, start, end)
+
+
+def _in_a_row(*values: Any) -> Any:
+    """Long texts, or long bytes, as one."""
+    return copies.enclosed("", values, "", "") if isinstance(values[0], str) else copies.joined(values)
+
+
+@implements("text_substr", "bytea_substr", "bitsubstr")
+def substring(value: Any, start: int, length: int) -> Any:
+    """Part of a string, from 1."""
     if length < 0:
         raise QueryError("negative substring length not allowed", "22011")
-    end = start + length
-    return value[max(start - 1, 0) : max(end - 1, 0)]
+    first, end = start - 1 if start > 0 else 0, start + length - 1 if start + length > 0 else 0
+    return value[first:end] if length <= PIECE else section(value, first, end)
 
 
-implements("text_substr", "bytea_substr")(_substring)
-implements("text_substr_no_len", "bytea_substr_no_len")(lambda value, start: value[max(start - 1, 0) :])
+@implements("text_substr_no_len", "bytea_substr_no_len", "bitsubstr_no_len")
+def rest_from(value: Any, start: int) -> Any:
+    """The string from a position on."""
+    first = start - 1 if start > 0 else 0
+    return value[first:] if len(value) <= PIECE else section(value, first, len(value))
 
 
-def _overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
+@implements("textoverlay", "byteaoverlay", "bitoverlay")
+def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
+    """`replacement` in the place of `length` characters, bytes or bits."""
     if start <= 0:
         raise QueryError("negative substring length not allowed", "22011")
     end = start + length
     if end > 2**31 - 1:
         raise QueryError("integer out of range", "22003")
-    return value[: start - 1] + replacement + value[max(end - 1, 0) :]
+    if len(value) + len(replacement) <= PIECE:
+        return value[: start - 1] + replacement + value[max(end - 1, 0) :]
+    return _in_a_row(section(value, 0, start - 1), replacement, rest_from(value, end))
 
 
-implements("textoverlay", "byteaoverlay")(_overlay)
-implements("textoverlay_no_len", "byteaoverlay_no_len")(
-    lambda value, replacement, start: _overlay(value, replacement, start, len(replacement))
+implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
+    lambda value, replacement, start: overlay(value, replacement, start, len(replacement))
 )
-implements("textpos", "byteapos")(lambda value, part: value.find(part) + 1)
+
+
+@implements("textpos", "byteapos")
+def position_of(value: Any, part: Any) -> int:
+    """Where a part begins, from 1; 0 when it is not there."""
+    found: int = value.find(part) if len(value) <= PIECE else copies.find(value, part)
+    return found + 1
+
+
 implements("text_starts_with")(lambda text, prefix: text.startswith(prefix))
-implements("text_left")(lambda text, count: text[:count])
-implements("text_right")(lambda text, count: text[-count:] if count else "")
+
+
+@implements("text_left")
+def left(text: str, count: int) -> str:
+    """The first characters; all but the last ones when `count` is negative."""
+    return text[:count] if len(text) <= PIECE else copies.cut(text, *slice(count).indices(len(text))[:2])
+
+
+@implements("text_right")
+def right(text: str, count: int) -> str:
+    """The last characters; all but the first ones when `count` is negative."""
+    if not count:
+        return ""
+    return text[-count:] if len(text) <= PIECE else copies.cut(text, *slice(-count, None).indices(len(text))[:2])
 
 
 @implements("split_part")
@@ -154,24 +207,68 @@ def split_part(text: str, delimiter: str, position: int) -> str:
         raise QueryError("field position must not be zero", "22023")
     if not text:
         return ""
+    if len(text) > SMALL and delimiter:
+        return _field_of_long_text(text, delimiter, position)
     fields = text.split(delimiter) if delimiter else [text]
     index = position - 1 if position > 0 else len(fields) + position
     return fields[index] if 0 <= index < len(fields) else ""
 
 
+def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
+    index = position - 1 if position > 0 else sum(map(len, copies.fields(text, delimiter))) + position
+    for some in copies.fields(text, delimiter):
+        if index < len(some):
+            return some[index] if index >= 0 else ""
+        index -= len(some)
+    return ""
+
+
 # ---------------------------------------------------------------- trimming, padding, replacing
 
 
-implements("btrim", "byteatrim")(lambda value, characters: value.strip(characters) if characters else value)
-implements("ltrim", "bytealtrim")(lambda value, characters: value.lstrip(characters) if characters else value)
-implements("rtrim", "byteartrim")(lambda value, characters: value.rstrip(characters) if characters else value)
-implements("btrim1")(lambda text: text.strip(" "))
-implements("ltrim1")(lambda text: text.lstrip(" "))
-implements("rtrim1")(lambda text: text.rstrip(" "))
+@implements("ltrim", "ltrim1", "bytealtrim")
+def ltrim(value: Any, characters: Any = " ") -> Any:
+    """Without these characters at the beginning."""
+    if len(value) * len(characters) <= SMALL:
+        return value.lstrip(characters)
+    start = 0
+    for piece in copies.slices(value, SMALL // len(characters) or 1):
+        kept = len(piece.lstrip(characters))
+        start += len(piece) - kept
+        if kept:
+            break
+    return section(value, start, len(value))
 
 
-def _padding(length: int, fill: str) -> str:
-    return (fill * (length // len(fill) + 1))[:length]
+@implements("rtrim", "rtrim1", "byteartrim")
+def rtrim(value: Any, characters: Any = " ") -> Any:
+    """Without these characters at the end."""
+    if len(value) * len(characters) <= SMALL:
+        return value.rstrip(characters)
+    size = SMALL // len(characters) or 1
+    for end in range(len(value), 0, -size):
+        start = max(end - size, 0)
+        if kept := len(value[start:end].rstrip(characters)):
+            return section(value, 0, start + kept)
+        breathe()
+    return value[:0]
+
+
+@implements("btrim", "btrim1", "byteatrim")
+def btrim(value: Any, characters: Any = " ") -> Any:
+    """Without these characters at either end."""
+    if len(value) * len(characters) <= SMALL:
+        return value.strip(characters)
+    return rtrim(ltrim(value, characters), characters)
+
+
+def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
+    """The text with `missing` characters of the repeated `fill` before or after it."""
+    if len(text) + missing <= PIECE:
+        padding = (fill * (missing // len(fill) + 1))[:missing]
+        return padding + text if on_left else text + padding
+    filler, kept = _cycled(fill, missing), copies.slices(text, PIECE)
+    return copies.grown(chain(filler, kept) if on_left else chain(kept, filler))
 
 
 @implements("lpad")
@@ -181,8 +278,8 @@ def lpad(text: str, length: int, fill: str) -> str:
         raise _too_large()
     missing = length - len(text)
     if missing <= 0:
-        return text[: max(length, 0)]
-    return _padding(missing, fill) + text if fill else text
+        return left(text, max(length, 0))
+    return padded(text, missing, fill, on_left=True) if fill else text
 
 
 @implements("rpad")
@@ -192,8 +289,8 @@ def rpad(text: str, length: int, fill: str) -> str:
         raise _too_large()
     missing = length - len(text)
     if missing <= 0:
-        return text[: max(length, 0)]
-    return text + _padding(missing, fill) if fill else text
+        return left(text, max(length, 0))
+    return padded(text, missing, fill, on_left=False) if fill else text
 
 
 implements("lpad(text,integer)")(lambda text, length: lpad(text, length, " "))
@@ -203,7 +300,12 @@ implements("rpad(text,integer)")(lambda text, length: rpad(text, length, " "))
 @implements("replace_text")
 def replace(text: str, old: str, new: str) -> str:
     """Every occurrence; an empty pattern occurs nowhere."""
-    return copies.replaced(text, old, new) if old else text
+    if not old:
+        return text
+    if len(text) * len(new) > LENGTH_BYTES_MAX:
+        occurrences = sum(map(len, copies.fields(text, old))) - 1
+        check_length(len(text) + occurrences * (len(new) - len(old)))
+    return copies.replaced(text, old, new)
 
 
 @implements("translate")
@@ -218,17 +320,18 @@ def translate(text: str, characters: str, replacements: str) -> str:
 # ---------------------------------------------------------------- joining (splitting is in `arrays_text`)
 
 
-@implements("textcat", "byteacat")
+@implements("textcat", "byteacat", "bitcat")
 def concatenate(a: Any, b: Any) -> Any:
     """a || b."""
-    return a + b
+    return a + b if len(a) + len(b) <= PIECE else _in_a_row(a, b)
 
 
 # ---------------------------------------------------------------- conversions between string types
 
 implements("name_text", "name_bpchar", "char_text", "char_bpchar")(same)
+implements("bpcharlen")(lambda text: len(rtrim(text)))
 implements("text_name")(truncated_name)
-implements("bpchar_name")(lambda text: truncated_name(text.rstrip(" ")))
+implements("bpchar_name")(lambda text: truncated_name(rtrim(text)))
 
 
 @implements("text_char")
@@ -262,18 +365,6 @@ def bpchar(text: str, typmod: int, explicit: bool) -> Any:
 
 # ---------------------------------------------------------------- Unicode
 
-
-_FORMS = ("NFC", "NFD", "NFKC", "NFKD")
-
-
-def _form(name: str) -> Any:
-    if name.upper() not in _FORMS:
-        raise QueryError(f"invalid normalization form: {name}", "22023")
-    return name.upper()
-
-
-implements("unicode_normalize_func")(lambda text, form: unicodedata.normalize(_form(form), text))
-implements("unicode_is_normalized")(lambda text, form: unicodedata.is_normalized(_form(form), text))
 
 _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8}))?")
 

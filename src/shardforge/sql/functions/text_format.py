@@ -6,19 +6,25 @@ Source: PostgreSQL 15, src/backend/utils/adt/{varlena,quote,ruleutils,misc}.c.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Iterator
+from functools import cache, lru_cache
+from operator import length_hint
 from typing import Any
 
+from shardforge import copies
+from shardforge.copies import PIECE, STRETCH
 from shardforge.errors import QueryError
+from shardforge.keys import folded
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import text_array
+from shardforge.sql.functions.text import check_length, concatenate, padded, rtrim, text_array
 from shardforge.sql.types import oids
+from shardforge.sql.types.base import Output, TypeSettings
 from shardforge.sql.types.network import format_cidr
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.values import Array
+from shardforge.turns import breathe, each
 
 TextOf = Callable[[EvalContext, Any], str]
 _TEXTUAL = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.CSTRING)
@@ -27,8 +33,17 @@ _TEXTUAL = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.
 def text_of(type_oid: int) -> TextOf:
     """A value's output text, for functions that take any type."""
     if type_oid in _TEXTUAL:
-        return lambda _context, value: value
-    output = codec(type_oid).output
+        return _as_it_is
+    return _written_by(codec(type_oid).output)
+
+
+def _as_it_is(_context: EvalContext, value: str) -> str:
+    return value
+
+
+@lru_cache(maxsize=512)
+def _written_by(output: Callable[[TypeSettings], Output]) -> TextOf:
+    """One function for all arguments of a type: a VARIADIC array may have millions."""
     return lambda context, value: output(context.settings)(value)
 
 
@@ -37,7 +52,7 @@ def cast_to_text(type_oid: int) -> TextOf:
     if type_oid == oids.BOOL:
         return lambda _context, value: "true" if value else "false"
     if type_oid == oids.BPCHAR:
-        return lambda _context, value: value.rstrip(" ")
+        return lambda _context, value: rtrim(value)
     if type_oid == oids.INET:
         return lambda _context, value: format_cidr(value)
     return text_of(type_oid)
@@ -45,7 +60,7 @@ def cast_to_text(type_oid: int) -> TextOf:
 
 # ---------------------------------------------------------------- quoting
 
-_PLAIN_IDENTIFIER = re.compile("[a-z_][a-z0-9_]*")
+_PLAIN_IDENTIFIER = re.compile("[a-z_][a-z0-9_]*+")
 
 
 @cache
@@ -57,16 +72,28 @@ def reserved_words() -> frozenset[str]:
 @implements("quote_ident")
 def quote_ident(name: str) -> str:
     """The name as SQL would need it written."""
+    if len(name) > STRETCH:
+        plain = all(_PLAIN_IDENTIFIER.fullmatch(name[0] + piece) for piece in copies.slices(name, STRETCH))
+        return name if plain else copies.quoted(name, _in_double_quotes)
     if _PLAIN_IDENTIFIER.fullmatch(name) and name not in reserved_words():
         return name
+    return _in_double_quotes(name)
+
+
+def _in_double_quotes(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
 @implements("quote_literal")
 def quote_literal(text: str) -> str:
     """The text as a literal; with a backslash in it, in the E'' form."""
-    quoted = "'" + text.replace("'", "''").replace("\\", "\\\\") + "'"
-    return "E" + quoted if "\\" in text else quoted
+    if len(text) > STRETCH:
+        return copies.enclosed("E" * (copies.find(text, "\\") >= 0), [copies.quoted(text, _in_quotes)], "", "")
+    return "E" + _in_quotes(text) if "\\" in text else _in_quotes(text)
+
+
+def _in_quotes(text: str) -> str:
+    return "'" + text.replace("'", "''").replace("\\", "\\\\") + "'"
 
 
 @implements("quote_nullable")
@@ -94,14 +121,19 @@ def quote_nullable_any(arg_types: tuple[int, ...], result_type: int) -> Callable
 # ---------------------------------------------------------------- concat and ||
 
 
+def _joined(context: EvalContext, texts: tuple[TextOf, ...], args: tuple[Any, ...], separator: str) -> str:
+    found = [text(context, arg) for text, arg in zip(texts, each(args), strict=True) if arg is not None]
+    return copies.enclosed("", found, separator, "")
+
+
 @implements("text_concat", context=True, typed=True)
 def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
     """The arguments' texts in a row, NULLs left out."""
     del result_type
-    texts = tuple(map(text_of, arg_types))
+    texts = tuple(map(text_of, each(arg_types)))
 
     def call(context: EvalContext, *args: Any) -> str:
-        return "".join(text(context, arg) for text, arg in zip(texts, args, strict=True) if arg is not None)
+        return _joined(context, texts, args, "")
 
     return call
 
@@ -110,12 +142,12 @@ def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
 def concat_ws(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str | None]:
     """The arguments' texts with a separator between them, NULLs left out."""
     del result_type
-    texts = tuple(map(text_of, arg_types[1:]))
+    texts = tuple(map(text_of, each(arg_types[1:])))
 
     def call(context: EvalContext, separator: str | None, *args: Any) -> str | None:
         if separator is None:
             return None
-        return separator.join(text(context, arg) for text, arg in zip(texts, args, strict=True) if arg is not None)
+        return _joined(context, texts, args, separator)
 
     return call
 
@@ -125,7 +157,7 @@ def anytextcat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., st
     """anything || text."""
     del result_type
     to_text = cast_to_text(arg_types[0])
-    return lambda context, value, text: to_text(context, value) + text
+    return lambda context, value, text: concatenate(to_text(context, value), text)
 
 
 @implements("textanycat(text,anynonarray)", context=True, typed=True)
@@ -133,7 +165,7 @@ def textanycat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., st
     """text || anything."""
     del result_type
     to_text = cast_to_text(arg_types[1])
-    return lambda context, text, value: text + to_text(context, value)
+    return lambda context, text, value: concatenate(text, to_text(context, value))
 
 
 # ---------------------------------------------------------------- format
@@ -145,7 +177,7 @@ _SPECIFIER = re.compile(r"%(?:(%)|(?:(\d+)\$)?(-*)(?:(\d+)|\*(?:(\d+)\$)?()|)(.)
 def text_format(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str | None]:
     """format(): %s, %I, %L with positions, widths and the left flag."""
     del result_type
-    texts = tuple(map(text_of, arg_types[1:]))
+    texts = tuple(map(text_of, each(arg_types[1:])))
 
     def call(context: EvalContext, template: str | None, *args: Any) -> str | None:
         if template is None:
@@ -166,7 +198,20 @@ class _Formatter:
 
     def format(self, template: str) -> str:
         """The template with its specifiers replaced."""
-        return _SPECIFIER.sub(self._replace, template)
+        if len(template) <= STRETCH and sum(map(length_hint, each(self.args))) <= STRETCH:
+            return _SPECIFIER.sub(self._replace, template)
+        return copies.grown(self._pieces(template))
+
+    def _pieces(self, template: str) -> Iterator[str]:
+        at = 0
+        while (start := copies.find(template, "%", at)) >= 0:
+            match = _SPECIFIER.match(template, start)
+            assert match is not None, "all after the percent sign is optional"
+            yield from copies.slices(copies.cut(template, at, start), PIECE)
+            yield from copies.slices(self._replace(match), PIECE)
+            at = match.end()
+            breathe()
+        yield from copies.slices(copies.cut(template, at, len(template)), PIECE)
 
     def _take(self, position: str | None) -> int:
         if position is not None:
@@ -181,7 +226,9 @@ class _Formatter:
 
     def _width(self, literal: str | None, position: str | None, *, star: bool) -> int:
         if literal:
-            return int(literal)
+            if len(literal.lstrip("0")) > 10 or int(literal[-10:]) >= 2**31:
+                raise QueryError("number is out of range", "22003")
+            return int(literal[-10:])
         if not star:
             return 0
         value = self.args[self._take(position)]
@@ -202,9 +249,10 @@ class _Formatter:
             )
         index = self._take(position)
         text = self._convert(kind, index)
-        if flags or width < 0:
-            return text.ljust(abs(width))
-        return text.rjust(width)
+        if abs(width) <= len(text):
+            return text
+        check_length(abs(width))
+        return padded(text, abs(width) - len(text), " ", on_left=not flags and width > 0)
 
     def _convert(self, kind: str, index: int) -> str:
         value = self.args[index]
@@ -229,6 +277,7 @@ def parse_ident(text: str, strict: bool) -> Array:
     at = _SPACE.match(text, 0).end()  # type: ignore[union-attr]
     after_dot = False
     while True:
+        breathe()
         part, at = _identifier_part(text, at, after_dot=after_dot)
         parts.append(part)
         at = _SPACE.match(text, at).end()  # type: ignore[union-attr]
@@ -249,6 +298,7 @@ def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
     if text[at : at + 1] == '"':
         end = text.find('"', at + 1)
         while end != -1 and text[end + 1 : end + 2] == '"':
+            breathe()
             end = text.find('"', end + 2)
         if end == -1:
             raise _invalid_identifier(text, "String has unclosed double quotes.")
@@ -258,9 +308,7 @@ def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
         return part, end + 1
     match = _IDENTIFIER.match(text, at)
     if match:
-        from shardforge.sql.functions.text import lower
-
-        return lower(match[0]), match.end()
+        return folded(match[0]), match.end()
     if after_dot:
         raise _invalid_identifier(text, 'No valid identifier after ".".')
     if text[at : at + 1] == ".":

@@ -10,10 +10,12 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Sequence
+from itertools import chain
 from math import prod
 from typing import Any
 
 from shardforge import copies
+from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.sql.types.base import (
     Codec,
@@ -28,7 +30,7 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each, parts
+from shardforge.turns import breathe, bury, each, parts
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
@@ -37,6 +39,8 @@ EMPTY = Array(())
 _SPACE = " \t\n\r\v\f"
 _PLAIN = re.compile(r"[^\"\\{}\s,]+(?:,[^\"\\{}\s,]+)*")
 _READ_AT_ONCE = 100_000
+_IN_QUOTES = re.compile(r'[^"\\]{0,8192}')
+_UNQUOTED = {delimiter: re.compile(rf'[^"\\{{}}{delimiter}]{{0,8192}}') for delimiter in ",;"}
 _MUST_QUOTE = {delimiter: re.compile(rf'["\\{{}}{delimiter}\s]') for delimiter in ",;"}
 _MISMATCH = "Multidimensional arrays must have sub-arrays with matching dimensions."
 
@@ -64,6 +68,32 @@ def check_size(dims: Sequence[int]) -> None:
         raise QueryError(f"array size exceeds the maximum allowed ({MAX_ELEMENTS})", "54000")
 
 
+def has_null(elements: Sequence[Any]) -> bool:
+    """Whether an element is NULL."""
+    return None in elements if len(elements) <= STRETCH else any(map(has_null, copies.slices(elements, STRETCH)))
+
+
+def in_a_row(first: tuple[Any, ...], second: tuple[Any, ...]) -> tuple[Any, ...]:
+    """`first + second`."""
+    if len(first) + len(second) <= STRETCH:
+        return first + second
+    return tuple(chain.from_iterable(chain(copies.slices(first, STRETCH), copies.slices(second, STRETCH))))
+
+
+def between(elements: tuple[Any, ...], start: int, stop: int) -> tuple[Any, ...]:
+    """`elements[start:stop]`, for bounds inside them."""
+    if stop - start <= STRETCH:
+        return elements[start:stop]
+    return tuple(chain.from_iterable(elements[at.start : at.stop] for at in copies.slices(range(start, stop), STRETCH)))
+
+
+def repeated(value: Any, count: int) -> tuple[Any, ...]:
+    """`(value,) * count`."""
+    if count <= STRETCH:
+        return (value,) * count
+    return tuple(chain.from_iterable((value,) * len(some) for some in copies.slices(range(count), STRETCH)))
+
+
 # Text input -------------------------------------------------------------------------------------
 
 
@@ -83,6 +113,7 @@ class _Reader:
     def peek(self) -> str:
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
             self.at += 1
+            breathe()
         if self.at >= len(self.text):
             raise self.fail("Unexpected end of input.")
         return self.text[self.at]
@@ -131,54 +162,54 @@ class _Reader:
         breathe()
         self.elements.append(self.quoted() if char == '"' else self.unquoted())
 
+    def run(self, pattern: re.Pattern[str]) -> tuple[str, str]:
+        """Reads some characters that stand for themselves. Returns them and the character after them."""
+        found = pattern.match(self.text, self.at)
+        assert found is not None, "an empty run always matches"
+        self.at = found.end()
+        if self.at >= len(self.text):
+            raise self.fail("Unexpected end of input.")
+        return found[0], self.text[self.at]
+
+    def escaped(self) -> str:
+        """Reads a backslash and the character after it."""
+        self.at += 2
+        if self.at > len(self.text):
+            raise self.fail("Unexpected end of input.")
+        return self.text[self.at - 1]
+
     def quoted(self) -> str:
-        out: list[str] = []
-        text = self.text
+        value = ""
         self.at += 1
         while True:
-            if self.at >= len(text):
-                raise self.fail("Unexpected end of input.")
-            char = text[self.at]
-            self.at += 1
+            plain, char = self.run(_IN_QUOTES)
+            value += plain
             if char == '"':
-                return "".join(out)
-            if char == "\\":
-                char = text[self.at : self.at + 1]
                 self.at += 1
-                if not char:
-                    raise self.fail("Unexpected end of input.")
-            out.append(char)
+                return value
+            if char == "\\":
+                value += self.escaped()
+            breathe()
 
     def unquoted(self) -> str | None:
-        out: list[str] = []
-        text = self.text
+        value = ""
         keep = 0
         escaped = False
         while True:
-            if self.at >= len(text):
-                raise self.fail("Unexpected end of input.")
-            char = text[self.at]
+            plain, char = self.run(_UNQUOTED[self.delimiter])
+            if solid := len(plain.rstrip(_SPACE)):
+                keep = len(value) + solid
+            value += plain
             if char in ("}", self.delimiter):
-                break
+                return None if not escaped and keep == 4 and value[:4].upper() == "NULL" else value[:keep]
             if char == '"':
                 raise self.fail("Unexpected array element.")
             if char == "{":
                 raise self.fail('Unexpected "{" character.')
-            self.at += 1
             if char == "\\":
-                char = text[self.at : self.at + 1]
-                if not char:
-                    raise self.fail("Unexpected end of input.")
-                self.at += 1
-                escaped = True
-                out.append(char)
-                keep = len(out)
-                continue
-            out.append(char)
-            if char not in _SPACE:
-                keep = len(out)
-        value = "".join(out[:keep])
-        return None if not escaped and value.upper() == "NULL" else value
+                value += self.escaped()
+                keep, escaped = len(value), True
+            breathe()
 
 
 _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?")
@@ -220,7 +251,7 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
 
 
 def _plain_items(text: str, element: Input) -> list[Any] | None:
-    """The elements of an array of one dimension without quotes or blanks; None for any other text."""
+    """The elements of an array of one dimension without quotes, blanks or long elements; None for any other text."""
     start, last = 1, len(text) - 1
     if not text.startswith("{") or not text.endswith("}") or last == start:
         return None
@@ -228,7 +259,7 @@ def _plain_items(text: str, element: Input) -> list[Any] | None:
     while start <= last:
         end = text.find(",", start + _READ_AT_ONCE, last)
         end = last if end < 0 else end
-        if _PLAIN.fullmatch(text, start, end) is None:
+        if end - start > 2 * _READ_AT_ONCE or _PLAIN.fullmatch(text, start, end) is None:
             return None
         for some in parts(text[start:end].split(",")):
             items += [None if item.upper() == "NULL" else element(item) for item in some]
@@ -253,7 +284,7 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     if prod(dims) != len(reader.elements):
         raise _malformed(text, _MISMATCH)
     check_size(dims)
-    elements = tuple([None if item is None else element(item) for item in each(reader.elements)])
+    elements = tuple(None if item is None else element(item) for item in each(reader.elements))
     return Array(elements, dims, tuple(lower for lower, _ in bounds) if bounds else None)
 
 
@@ -262,16 +293,24 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
 
 def quote_element(text: str, delimiter: str = ",") -> str:
     """An element's text, quoted when it could be misread."""
-    if not text or _MUST_QUOTE[delimiter].search(text) or text.upper() == "NULL":
-        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    if len(text) > STRETCH:
+        must_quote = any(map(_MUST_QUOTE[delimiter].search, copies.slices(text, STRETCH)))
+        return copies.quoted(text, in_quotes) if must_quote else text
+    if not text or _MUST_QUOTE[delimiter].search(text) or (len(text) == 4 and text.upper() == "NULL"):
+        return in_quotes(text)
     return text
 
 
-def nested(items: Sequence[Any], dims: Sequence[int], join: Callable[[Sequence[Any]], Any]) -> Any:
+def in_quotes(text: str) -> str:
+    """The text in double quotes, with a backslash before each backslash and quote."""
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def nested(items: list[Any], dims: Sequence[int], join: Callable[[list[Any]], Any]) -> Any:
     """Folds row-major `items` by dimension, innermost first, with `join`."""
-    for size in reversed(dims):
-        items = [join(items[i : i + size]) for i in range(0, len(items), size)]
-    return items[0]
+    for size in reversed(dims[1:]):
+        items = [join(items[i : i + size]) for i in each(range(0, len(items), size))]
+    return join(items)
 
 
 def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
@@ -284,8 +323,9 @@ def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
         for item in part
     ]
     body: str = nested(texts, value.dims, lambda items: copies.enclosed("{", items, delimiter, "}"))
+    bury(texts)
     if any(bound != 1 for bound in value.lower):
-        return dimensions_text(value) + "=" + body
+        return copies.enclosed(dimensions_text(value) + "=", [body], "", "")
     return body
 
 
@@ -315,7 +355,7 @@ def _receive(array_type: SqlType, receive_element: Receive) -> Callable[[bytes],
             return EMPTY
         check_size(dims)
         elements: list[Any] = []
-        for _ in range(prod(dims)):
+        for _ in each(range(prod(dims))):
             if at + 4 > len(data):
                 raise cut_short()
             (length,) = struct.unpack_from(">i", data, at)
@@ -329,17 +369,17 @@ def _receive(array_type: SqlType, receive_element: Receive) -> Callable[[bytes],
             at += length
         if at != len(data):
             raise bad_binary()
-        return Array(tuple(elements), dims, tuple(lower for _, lower in shape))
+        return Array(tuple(each(elements)), dims, tuple(lower for _, lower in shape))
 
     return receive
 
 
 def _send(array_type: SqlType, send_element: Send) -> Callable[[Array], bytes]:
     def send(value: Array) -> bytes:
-        out = bytearray(struct.pack(">iiI", len(value.dims), None in value.elements, array_type.element))
+        out = bytearray(struct.pack(">iiI", len(value.dims), has_null(value.elements), array_type.element))
         for size, lower in zip(value.dims, value.lower, strict=True):
             out += struct.pack(">ii", size, lower)
-        for item in value.elements:
+        for item in each(value.elements):
             if item is None:
                 out += b"\xff\xff\xff\xff"
             else:
@@ -369,7 +409,7 @@ def _coercion(element: Codec) -> Callable[[int, bool], Coercion]:
         assert element.coercion is not None, "array_codec offers coercion only then"
         apply = element.coercion(typmod, explicit)
         return lambda value: Array(
-            tuple([None if item is None else apply(item) for item in value.elements]),
+            tuple(None if item is None else apply(item) for item in each(value.elements)),
             value.dims,
             value.lower,
         )

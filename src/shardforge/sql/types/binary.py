@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from itertools import chain
 
 from shardforge import copies
 from shardforge.errors import QueryError
@@ -10,10 +12,10 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, invalid_input, plain, unpacker
 from shardforge.turns import breathe
 
-_WORD = re.compile(r"[^ \t\n\r]+")
+_WORD = re.compile(r"[^ \t\n\r]{1,8192}|[ \t\n\r]{1,8192}")
+"""Digits or blanks; a long run of digits is cut after an even number of them."""
 _ESCAPE = re.compile(rb"\\(?:(\\)|([0-3][0-7][0-7])|)")
 _ESCAPES = {byte: f"\\{byte:03o}" for byte in range(256) if not 0x20 <= byte <= 0x7E} | {0x5C: "\\\\"}
-_ESCAPED_AT_ONCE = 1 << 16
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
 _UUID = re.compile(r"\{?(?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4}\}?")
 
@@ -31,7 +33,7 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
         return found[0] if len(found) == 1 else copies.joined(found)
     out = bytearray()
     for matched in _WORD.finditer(text, begin):
-        word = matched[0]
+        word = matched[0].strip(" \t\n\r")
         breathe()
         wrong = _NOT_HEX.search(word)
         if wrong:
@@ -53,16 +55,32 @@ def decode_escaped(text: str) -> bytes:
             return bytes([int(match[2], 8)])
         raise QueryError("invalid input syntax for type bytea", "22P02")
 
-    return _ESCAPE.sub(replace, copies.encoded(text))
-
-
-def encode_escaped(value: bytes) -> str:
-    """The escape form: printable ASCII as itself."""
-    found: list[str] = []
-    for start in range(0, len(value), _ESCAPED_AT_ONCE):
-        found.append(value[start : start + _ESCAPED_AT_ONCE].decode("latin-1").translate(_ESCAPES))
+    data = copies.encoded(text)
+    found: list[bytes] = []
+    start = 0
+    while len(data) - start > copies.SMALL:
+        piece = data[start : start + copies.SMALL]
+        cut_off = piece.find(b"\\", -3)
+        if cut_off >= 0:  # the piece ends before the escape to which this backslash belongs
+            run = cut_off - len(piece[:cut_off].rstrip(b"\\"))
+            piece = piece[: cut_off - run % 2]
+        found.append(_ESCAPE.sub(replace, piece))
+        start += len(piece)
         breathe()
-    return "".join(found)
+    last = _ESCAPE.sub(replace, data[start:])
+    return copies.joined([*found, last]) if found else last
+
+
+def encode_escaped(value: bytes, escapes: Mapping[int, str] = _ESCAPES) -> str:
+    """The escape form: printable ASCII as itself, unless `escapes` says otherwise."""
+    return copies.grown(piece.decode("latin-1").translate(escapes) for piece in copies.slices(value, copies.STRETCH))
+
+
+def encode_hex(value: bytes, prefix: str = "") -> str:
+    """Two hexadecimal digits for each byte."""
+    if len(value) <= copies.SMALL:
+        return prefix + value.hex()
+    return copies.grown(chain([prefix], map(bytes.hex, copies.slices(value, copies.SMALL))))
 
 
 def parse_bytea(text: str) -> bytes:
@@ -74,7 +92,7 @@ def parse_bytea(text: str) -> bytes:
 
 def format_hex(value: bytes) -> str:
     """byteaout with bytea_output = hex."""
-    return "\\x" + value.hex()
+    return "\\x" + value.hex() if len(value) <= copies.SMALL else encode_hex(value, "\\x")
 
 
 def _bytea_writer(settings: TypeSettings) -> Output:

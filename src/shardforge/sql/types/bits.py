@@ -5,34 +5,45 @@ Source: PostgreSQL 15, src/backend/utils/adt/varbit.c.
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 
+from shardforge import copies
+from shardforge.copies import SMALL
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, plain
 from shardforge.sql.types.strings import same
 
 LENGTH_MAX = 83_886_080
+_NOT_BINARY = re.compile("[^01]")
+_NOT_HEXADECIMAL = re.compile("[^0-9a-fA-F]")
 
 
 def parse_bits(text: str) -> str:
     """bit_in and varbit_in: digits, or hexadecimal ones after an X."""
     if text[:1] in ("x", "X"):
-        try:
-            return "".join(f"{int(digit, 16):04b}" for digit in text[1:])
-        except ValueError:
-            wrong = next(c for c in text[1:] if c not in "0123456789abcdefABCDEF")
-            raise QueryError(f'"{wrong}" is not a valid hexadecimal digit', "22P02") from None
-    digits = text[1:] if text[:1] in ("b", "B") else text
-    wrong = digits.replace("0", "").replace("1", "")
-    if wrong:
+        return copies.changed(copies.cut(text, 1, len(text)), _from_hexadecimal)
+    return copies.changed(copies.cut(text, 1, len(text)) if text[:1] in ("b", "B") else text, _from_binary)
+
+
+def _from_hexadecimal(digits: str) -> str:
+    if wrong := _NOT_HEXADECIMAL.search(digits):
+        raise QueryError(f'"{wrong[0]}" is not a valid hexadecimal digit', "22P02")
+    return digits and f"{int(digits, 16):0{4 * len(digits)}b}"
+
+
+def _from_binary(digits: str) -> str:
+    if wrong := _NOT_BINARY.search(digits):
         raise QueryError(f'"{wrong[0]}" is not a valid binary digit', "22P02")
     return digits
 
 
 def bits_to_bytes(value: str) -> bytes:
     """Eight bits a byte, the last one filled with zeros."""
+    if len(value) > SMALL:
+        return copies.joined(list(map(bits_to_bytes, copies.slices(value, SMALL))))
     size = (len(value) + 7) // 8
     return int(value.ljust(8 * size, "0") or "0", 2).to_bytes(size, "big")
 
@@ -48,7 +59,8 @@ def _receive(data: bytes) -> str:
         raise cut_short()
     if len(data) > 4 + size:
         raise bad_binary()
-    return f"{int.from_bytes(data[4:], 'big'):0{8 * size}b}"[:length] if length else ""
+    pieces = copies.slices(copies.part(data, 4, len(data)), copies.STRETCH)
+    return copies.cut(copies.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces), 0, length)
 
 
 def _send(value: str) -> bytes:

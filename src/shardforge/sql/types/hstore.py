@@ -11,11 +11,14 @@ import struct
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
+from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
-from shardforge.turns import breathe
+from shardforge.sql.types.values import in_order
+from shardforge.turns import breathe, each
 
 Hstore: TypeAlias = tuple[tuple[str, str | None], ...]
 
@@ -32,7 +35,8 @@ def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> Hstore:
     found: dict[str, str | None] = {}
     for key, value in pairs:
         found.setdefault(key, value)
-    return tuple(sorted(found.items(), key=lambda pair: (len(raw := pair[0].encode()), raw)))
+        breathe()
+    return tuple(in_order(found.items(), lambda pair: (len(raw := pair[0].encode()), raw)))
 
 
 def _broken(text: str, at: int) -> QueryError:
@@ -75,13 +79,13 @@ def parse_hstore(text: str) -> Hstore:
 
 
 def _quoted(text: str) -> str:
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{escaped}"'
+    return in_quotes(text) if len(text) <= copies.STRETCH else copies.quoted(text, in_quotes)
 
 
 def format_hstore(value: Hstore) -> str:
     """Names and texts always in quotes."""
-    return ", ".join([f"{_quoted(key)}=>{'NULL' if item is None else _quoted(item)}" for key, item in value])
+    pairs = [f"{_quoted(key)}=>{'NULL' if item is None else _quoted(item)}" for key, item in each(value)]
+    return copies.enclosed("", pairs, ", ", "")
 
 
 def _receiver(settings: TypeSettings) -> Receive:
@@ -105,7 +109,7 @@ def _receiver(settings: TypeSettings) -> Receive:
         (count,) = _NUMBER.unpack_from(data)
         at = 4
         pairs = []
-        for _ in range(count):
+        for _ in each(range(count)):
             key, item = part(), part()
             if key is None:
                 raise QueryError("null value not allowed for hstore key", "22004")

@@ -11,10 +11,11 @@ import json
 from collections.abc import Callable
 from decimal import Context, Decimal
 from functools import lru_cache
-from json.encoder import encode_basestring as quote
+from json.encoder import encode_basestring
 from typing import Any
 
 from shardforge import copies
+from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
@@ -22,8 +23,8 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json_outline import LARGE_TEXT, has_odd_escape
 from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_escape
 from shardforge.sql.types.jsonpath import format_path, parse_path
-from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, json_key_order
-from shardforge.turns import after_a_breath, breathe, parts
+from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, in_order, json_key_order, members_of
+from shardforge.turns import ROWS, after_a_breath, breathe, each, parts
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
@@ -41,7 +42,7 @@ def json_number(text: str) -> Decimal:
         if -exponent > _MAX_SCALE:
             value = value.quantize(Decimal((0, (1,), -_MAX_SCALE)), context=_WIDE)
         elif exponent > 0:
-            value = Decimal(int(value)) if value else Decimal(0)
+            value = value.quantize(Decimal(1), context=_WIDE) if value else Decimal(0)
     return value or value.copy_abs()
 
 
@@ -51,9 +52,9 @@ def _refuse_constant(name: str) -> None:
 
 def ordered_object(pairs: list[tuple[str, JsonTree]]) -> dict[str, JsonTree]:
     """An object in canonical order; of equal keys the last counts."""
-    found = dict(pairs)
+    found = dict(pairs if len(pairs) <= ROWS else each(pairs))
     if len(found) > 1:
-        return {key: found[key] for key in sorted(found, key=json_key_order)}
+        return {key: found[key] for key in in_order(found, json_key_order)}
     return found
 
 
@@ -136,10 +137,15 @@ def parse_json(text: str) -> str:
     return text
 
 
+def quote(text: str) -> str:
+    """A text as a JSON string."""
+    return encode_basestring(text) if len(text) <= STRETCH else copies.quoted(text, encode_basestring)
+
+
 def format_tree(tree: JsonTree) -> str:
     """The text of a jsonb tree."""
     if isinstance(tree, str):
-        return quote(tree)
+        return encode_basestring(tree) if len(tree) <= STRETCH else quote(tree)
     if tree is None:
         return "null"
     if tree is True:
@@ -149,9 +155,9 @@ def format_tree(tree: JsonTree) -> str:
     if isinstance(tree, Decimal):
         return format(tree, "f")
     if isinstance(tree, dict):
-        inside = ", ".join([f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()])
+        members = [f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)]
         breathe()
-        return "{" + inside + "}"
+        return copies.enclosed("{", members, ", ", "}")
     return copies.enclosed("[", [format_tree(item) for part in parts(tree) for item in part], ", ", "]")
 
 

@@ -137,6 +137,7 @@ class _Scanner:
                 return "".join(parts)
             if char != "\\":
                 raise invalid(f"Character with value 0x{ord(char):02x} must be escaped.")
+            breathe()
             escape = text[at + 1]
             at += 2
             if escape == "u":

@@ -13,15 +13,18 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from shardforge import copies
+from shardforge.copies import STRETCH
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
 from shardforge.sql.types.values import Array, Record
 from shardforge.storedtypes import COMPOSITE_OIDS
-from shardforge.turns import parts
+from shardforge.turns import breathe, parts
 
 _QUOTED = re.compile(r'["\\(),\s]')
+_PLAIN = re.compile(r'[^"\\,)]{1,8192}')
 FIELD_LENGTH_MAX = 1 << 27
 """Each level of nesting doubles the quotes, so a deep record's text grows without bound."""
 
@@ -34,17 +37,23 @@ def field_types(value: Sequence[Any]) -> tuple[int, ...]:
 
 
 def _quoted(text: str) -> str:
-    if text and _QUOTED.search(text) is None:
+    if len(text) <= STRETCH:
+        return text if text and _QUOTED.search(text) is None else _in_quotes(text)
+    if not any(map(_QUOTED.search, copies.slices(text, STRETCH))):
         return text
     if len(text) > FIELD_LENGTH_MAX:
         raise QueryError("out of memory", "54000", detail="The text of a record would be too long.")
+    return copies.quoted(text, _in_quotes)
+
+
+def _in_quotes(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
 
 
 def format_record(value: Sequence[Any], outputs: Sequence[Output]) -> str:
     """record_out: (a,"b c",) with nothing for NULL."""
-    fields = ("" if item is None else _quoted(output(item)) for item, output in zip(value, outputs, strict=True))
-    return f"({','.join(fields)})"
+    fields = ["" if item is None else _quoted(output(item)) for item, output in zip(value, outputs, strict=True)]
+    return copies.enclosed("(", fields, ",", ")")
 
 
 def _writer(settings: TypeSettings) -> Output:
@@ -95,6 +104,7 @@ def parse_record(text: str) -> list[str | None]:
     at += 1
     fields: list[str | None] = []
     while True:
+        breathe()
         found, at = _field(text, at)
         if at >= len(text):
             raise malformed("Unexpected end of input.")
@@ -111,26 +121,25 @@ def _field(text: str, at: int) -> tuple[str | None, int]:
     """(a field from `at` on, where its comma or bracket is); None for one without a character."""
     if text[at : at + 1] in (",", ")"):
         return None, at
-    parts: list[str] = []
+    found = ""
     quoted = False
-    while at < len(text):
-        letter = text[at]
-        if letter == "\\":
-            parts.append(text[at + 1 : at + 2])
+    while True:
+        if plain := _PLAIN.match(text, at):
+            found += plain[0]
+            at = plain.end()
+        letter = text[at : at + 1]
+        if not letter or (letter in ",)" and not quoted):
+            return found, at
+        if letter == "\\" or (quoted and text.startswith('""', at)):
+            found += text[at + 1 : at + 2]
             at += 2
         elif letter == '"':
-            if quoted and text[at + 1 : at + 2] == '"':
-                parts.append(letter)
-                at += 2
-            else:
-                quoted = not quoted
-                at += 1
-        elif letter in ",)" and not quoted:
-            break
-        else:
-            parts.append(letter)
+            quoted = not quoted
             at += 1
-    return "".join(parts), at
+        else:
+            found += letter
+            at += 1
+        breathe()
 
 
 def check_count(text: str, given: int, wanted: int) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Receive, TypeSettings, plain, unpacker
@@ -47,6 +48,10 @@ def _too_long(type_name: str, length: int) -> QueryError:
     return QueryError(f"value too long for type {type_name}({length})", "22001")
 
 
+def _loses_more_than_blanks(value: str, length: int) -> bool:
+    return copies.count(value, " ") - value.count(" ", 0, length) < len(value) - length
+
+
 def varchar_coercion(typmod: int, explicit: bool) -> Coercion:
     """Cut to n characters: silently when explicit or when only blanks are lost, else 22001."""
     length = typmod - 4
@@ -54,7 +59,7 @@ def varchar_coercion(typmod: int, explicit: bool) -> Coercion:
     def coerce(value: str) -> str:
         if len(value) <= length:
             return value
-        if not explicit and value[length:].strip(" "):
+        if not explicit and _loses_more_than_blanks(value, length):
             raise _too_long("character varying", length)
         return value[:length]
 
@@ -68,7 +73,7 @@ def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
     def coerce(value: str) -> str:
         if len(value) <= length:
             return value.ljust(length)
-        if not explicit and value[length:].strip(" "):
+        if not explicit and _loses_more_than_blanks(value, length):
             raise _too_long("character", length)
         return value[:length]
 
@@ -87,7 +92,7 @@ def truncated_name(text: str) -> str:
     """namein: at most 63 bytes, whole characters only."""
     if len(text) * 4 <= NAME_LENGTH_MAX:
         return text
-    return text.encode()[:NAME_LENGTH_MAX].decode(errors="ignore")
+    return text[:NAME_LENGTH_MAX].encode()[:NAME_LENGTH_MAX].decode(errors="ignore")
 
 
 def _name_receiver(settings: TypeSettings) -> Receive:
@@ -101,7 +106,7 @@ _OCTAL = re.compile(r"\\([0-3][0-7][0-7])")
 def parse_char(text: str) -> str:
     """charin: the first byte; \\ooo names one by its octal number."""
     octal = _OCTAL.fullmatch(text)
-    byte = int(octal[1], 8) if octal else next(iter(text.encode()), 0)
+    byte = int(octal[1], 8) if octal else next(iter(text[:1].encode()), 0)
     return chr(byte) if byte else ""
 
 

@@ -7,13 +7,16 @@ Source: PostgreSQL 15, src/include/datatype/timestamp.h, src/backend/utils/adt/j
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from decimal import Decimal
 from functools import total_ordering
+from heapq import merge
+from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
+from shardforge.copies import STRETCH
 from shardforge.storage import valuecodec
-from shardforge.turns import breathe, bury_tree
+from shardforge.turns import ROWS, breathe, bury_tree, each
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 
@@ -58,6 +61,18 @@ def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> frozense
     return frozenset(values if key is None else [None if value is None else key(value) for value in values])
 
 
+def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descending: bool = False) -> Iterable[Any]:
+    """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
+    if len(items) <= STRETCH:
+        return sorted(items, key=key, reverse=descending)
+    left = iter(items)
+    runs = []
+    while run := sorted(islice(left, STRETCH), key=key, reverse=descending):
+        runs.append(each(run))
+        breathe()
+    return merge(*runs, key=key, reverse=descending)
+
+
 class Array:
     """An SQL array: elements row-major, one length and one lower bound per dimension (none when empty)."""
 
@@ -80,7 +95,7 @@ class Array:
         """The elements by the `sort_key` of their type, None for NULL. They are kept."""
         known = self._members
         if known is None or known[0] is not key:
-            known = self._members = key, keys_of(self.elements, key)
+            known = self._members = key, keys_of(each(self.elements), key)
         return known[1]
 
     def __eq__(self, other: object) -> bool:
@@ -130,6 +145,11 @@ def json_key_order(key: str) -> tuple[int, bytes]:
     return len(data), data
 
 
+def members_of(tree: dict[str, JsonTree]) -> Iterable[tuple[str, JsonTree]]:
+    """`tree.items()`, with a breath now and then."""
+    return tree.items() if len(tree) <= ROWS else zip(each(list(tree)), tree.values(), strict=True)
+
+
 def _sort_key(value: JsonTree) -> tuple[Any, ...]:
     """A key whose order is jsonb's: Object > Array > Boolean > Number > String > Null, sizes before contents."""
     if value is None:
@@ -141,10 +161,10 @@ def _sort_key(value: JsonTree) -> tuple[Any, ...]:
     breathe()
     if isinstance(value, list):
         # A historic quirk that the real thing keeps: an empty top-level array sorts below null.
-        return (_ARRAY, len(value), tuple(_sort_key(item) for item in value))
+        return (_ARRAY, len(value), tuple(map(_sort_key, each(value))))
     if isinstance(value, dict):
         pairs: list[Any] = []
-        for key, item in value.items():
+        for key, item in members_of(value):
             pairs.append((_STRING, key))
             pairs.append(_sort_key(item))
         return (_OBJECT, len(value), tuple(pairs))

@@ -6,6 +6,7 @@ import re
 from typing import Final
 from xml.parsers import expat
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, TypeSettings, plain
@@ -20,10 +21,12 @@ def problem_of(text: str, *, document: bool) -> str:
     declaration = _DECLARATION.match(text)
     inside = text[declaration.end() :] if declaration else text
     if not document and not inside.lstrip().startswith("<!DOCTYPE"):
-        inside = f"<content>{inside}</content>"
+        inside = copies.enclosed("<content>", [inside], "", "</content>")
     parser = expat.ParserCreate()
     try:
-        parser.Parse(inside, True)
+        for piece in copies.slices(inside, copies.PIECE):
+            parser.Parse(piece, False)
+        parser.Parse("", True)
     except expat.ExpatError as error:
         return expat.ErrorString(error.code)
     return ""

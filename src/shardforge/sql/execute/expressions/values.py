@@ -20,6 +20,7 @@ from shardforge.sql.types.registry import (
     output_function,
 )
 from shardforge.sql.types.values import Array, Jsonb, Record
+from shardforge.turns import each
 
 
 @compiles(tree.IoCast)
@@ -46,7 +47,7 @@ def _array_cast(expression: tree.ArrayCast, layout: Layout) -> Function:
         value = arg(row, ctx)
         if value is None:
             return None
-        items = tuple([element((item,), ctx) for item in value.elements])
+        items = tuple(element((item,), ctx) for item in each(value.elements))
         return Array(items, value.dims, value.lower)
 
     return cast

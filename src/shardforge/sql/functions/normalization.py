@@ -1,0 +1,80 @@
+"""normalize() and IS NORMALIZED. A long text is normalized in pieces, cut where no character affects its neighbour.
+
+Source: Unicode Standard Annex #15; PostgreSQL 15, src/backend/utils/adt/varlena.c.
+"""
+
+from __future__ import annotations
+
+import unicodedata
+from collections import defaultdict
+from collections.abc import Iterator
+from io import StringIO
+from itertools import chain, groupby
+from typing import Any, Final
+
+from shardforge import copies
+from shardforge.errors import QueryError
+from shardforge.sql.functions.registry import implements
+from shardforge.turns import breathe, each
+
+NORMALIZED_AT_ONCE: Final = 1000
+"""Characters. The library sorts a run of accents in quadratic time, so pieces are short."""
+_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
+
+
+def _form(name: str) -> Any:
+    if name.upper() not in _FORMS:
+        raise QueryError(f"invalid normalization form: {name}", "22023")
+    return name.upper()
+
+
+@implements("unicode_normalize_func")
+def normalize(text: str, name: str) -> str:
+    """The text in a normalization form."""
+    form = _form(name)
+    if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
+        return unicodedata.normalize(form, text)
+    return copies.grown(
+        unicodedata.normalize(form, piece if len(piece) <= 2 * NORMALIZED_AT_ONCE else _decomposed(piece, form))
+        for piece in _pieces(text)
+    )
+
+
+@implements("unicode_is_normalized")
+def is_normalized(text: str, name: str) -> bool:
+    """Whether the text is in a normalization form."""
+    form = _form(name)
+    if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
+        return unicodedata.is_normalized(form, text)
+    return all(unicodedata.is_normalized(form, piece) for piece in _pieces(text))
+
+
+def _pieces(text: str) -> Iterator[str]:
+    start = 0
+    while start < len(text):
+        end = start + NORMALIZED_AT_ONCE
+        while end < len(text) and _joins_the_previous(text[end]):
+            end += 1
+            breathe()
+        yield text[start:end]
+        start = end
+        breathe()
+
+
+def _joins_the_previous(char: str) -> bool:
+    """Whether a character may be composed with, or moved before, the one before it: marks and some vowel letters."""
+    first = unicodedata.normalize("NFKD", char)[0]
+    return unicodedata.category(first)[0] == "M" or "\u1160" <= first <= "\u11ff" or first == "\U00016d67"
+
+
+def _decomposed(text: str, form: str) -> str:
+    """The text decomposed for `form`, with each run of accents in canonical order, in linear time."""
+    apart: Any = form.replace("C", "D")
+    chars = chain.from_iterable(unicodedata.normalize(apart, char) for char in each(text))
+    found = StringIO()
+    for _, run in groupby(chars, lambda char: unicodedata.combining(char) > 0):
+        by_class: defaultdict[int, StringIO] = defaultdict(StringIO)
+        for char in run:
+            by_class[unicodedata.combining(char)].write(char)
+        found.writelines(by_class[number].getvalue() for number in sorted(by_class))
+    return found.getvalue()
