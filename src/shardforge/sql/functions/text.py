@@ -50,6 +50,8 @@ def upper(text: str) -> str:
     """Upper case, character by character: one that would become two stays."""
     if len(text) > STRETCH:
         return copies.changed(text, upper)
+    if text.isascii():
+        return text.upper()
     whole = text.upper()
     if len(whole) == len(text):
         return whole

@@ -121,11 +121,6 @@ def quote_nullable_any(arg_types: tuple[int, ...], result_type: int) -> Callable
 # ---------------------------------------------------------------- concat and ||
 
 
-def _joined(context: EvalContext, texts: tuple[TextOf, ...], args: tuple[Any, ...], separator: str) -> str:
-    found = [text(context, arg) for text, arg in zip(texts, each(args), strict=True) if arg is not None]
-    return copies.enclosed("", found, separator, "")
-
-
 @implements("text_concat", context=True, typed=True)
 def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
     """The arguments' texts in a row, NULLs left out."""
@@ -133,7 +128,8 @@ def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
     texts = tuple(map(text_of, each(arg_types)))
 
     def call(context: EvalContext, *args: Any) -> str:
-        return _joined(context, texts, args, "")
+        found = [texts[at](context, arg) for at, arg in enumerate(each(args)) if arg is not None]
+        return copies.enclosed("", found, "", "")
 
     return call
 
@@ -147,7 +143,8 @@ def concat_ws(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str
     def call(context: EvalContext, separator: str | None, *args: Any) -> str | None:
         if separator is None:
             return None
-        return _joined(context, texts, args, separator)
+        found = [texts[at](context, arg) for at, arg in enumerate(each(args)) if arg is not None]
+        return copies.enclosed("", found, separator, "")
 
     return call
 
@@ -249,7 +246,7 @@ class _Formatter:
             )
         index = self._take(position)
         text = self._convert(kind, index)
-        if abs(width) <= len(text):
+        if not width or abs(width) <= len(text):
             return text
         check_length(abs(width))
         return padded(text, abs(width) - len(text), " ", on_left=not flags and width > 0)

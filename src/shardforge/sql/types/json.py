@@ -24,7 +24,7 @@ from shardforge.sql.types.json_outline import LARGE_TEXT, has_odd_escape
 from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_escape
 from shardforge.sql.types.jsonpath import format_path, parse_path
 from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, in_order, json_key_order, members_of
-from shardforge.turns import ROWS, after_a_breath, breathe, each, parts
+from shardforge.turns import ROWS, after_a_breath, breathe, each
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
@@ -155,10 +155,12 @@ def format_tree(tree: JsonTree) -> str:
     if isinstance(tree, Decimal):
         return format(tree, "f")
     if isinstance(tree, dict):
-        members = [f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)]
+        if len(tree) > ROWS:
+            return copies.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)], ", ", "}")
+        inside = ", ".join([f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()])
         breathe()
-        return copies.enclosed("{", members, ", ", "}")
-    return copies.enclosed("[", [format_tree(item) for part in parts(tree) for item in part], ", ", "]")
+        return f"{{{inside}}}"
+    return copies.enclosed("[", list(map(format_tree, each(tree))), ", ", "]")
 
 
 def format_jsonb(value: Jsonb) -> str:
