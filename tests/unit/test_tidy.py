@@ -31,7 +31,7 @@ DOORS = {
     "cryptography": {"backup/blocks.py", "sql/functions/pgcrypto.py"},
     "bcrypt": {"sql/functions/pgcrypto.py"},
     "pysequoia": {"sql/functions/pgp.py"},
-    "duckdb": {"sql/columns/copy.py", "sql/columns/overlays.py", "sql/columns/queries.py"},
+    "duckdb": {"sql/columns/copy.py", "sql/columns/overlays.py", "sql/columns/queries.py", "sql/columns/table_copy.py"},
     "numpy": {
         "sql/bulk/encoding.py",
         "sql/bulk/entries.py",
@@ -66,6 +66,7 @@ DOORS = {
         "sql/columns/files.py",
         "sql/columns/overlays.py",
         "sql/columns/queries.py",
+        "sql/columns/table_copy.py",
         "sql/session/copy_columns.py",
         "storage/even_tables.py",
         "storage/key_order.py",
