@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import unsupported
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.core import (
     Function,
@@ -13,6 +13,7 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
+from shardforge.sql.functions.arrays import build_nested, slice_array
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import (
     coercion,
@@ -72,21 +73,7 @@ def _array(expression: tree.ArrayExpr, layout: Layout) -> Function:
     elements = [compile_expression(element, layout) for element in expression.elements]
     if not expression.nested:
         return lambda row, ctx: Array(tuple([element(row, ctx) for element in elements]))
-    return lambda row, ctx: _nested_array([element(row, ctx) for element in elements])
-
-
-def _nested_array(items: list[Any]) -> Array:
-    """One dimension more; the parts must agree in shape, and empty ones vanish."""
-    arrays = [item for item in items if item is not None and item.dims]
-    if not arrays:
-        return Array(())
-    if len(arrays) != len(items) or any((a.dims, a.lower) != (arrays[0].dims, arrays[0].lower) for a in arrays):
-        raise QueryError("multidimensional arrays must have array expressions with matching dimensions", "2202E")
-    first = arrays[0]
-    if len(first.dims) >= 6:
-        raise QueryError("number of array dimensions (7) exceeds the maximum allowed (6)", "54000")
-    elements = tuple([element for array in arrays for element in array.elements])
-    return Array(elements, (len(arrays), *first.dims), (1, *first.lower))
+    return lambda row, ctx: build_nested([element(row, ctx) for element in elements])
 
 
 @compiles(tree.RowExpr)
@@ -159,27 +146,9 @@ def _slice(arg: Function, pairs: list[tuple[Function | None, Function | None]]) 
             if (lower is not None and low is None) or (upper is not None and high is None):
                 return None
             bounds.append((low, high))
-        return None if value is None else _cut(value, bounds)
+        return slice_array(value, bounds)
 
     return cut
-
-
-def _cut(value: Array, bounds: list[tuple[int | None, int | None]]) -> Array:
-    if len(bounds) > len(value.dims):
-        return Array(())
-    ranges = []
-    for place, (size, lower) in enumerate(zip(value.dims, value.lower, strict=True)):
-        low, high = bounds[place] if place < len(bounds) else (None, None)
-        first = lower if low is None else max(low, lower)
-        last = lower + size - 1 if high is None else min(high, lower + size - 1)
-        if first > last:
-            return Array(())
-        ranges.append(range(first - lower, last - lower + 1))
-    offsets = [0]
-    for span, size in zip(ranges, value.dims, strict=True):
-        offsets = [offset * size + step for offset in offsets for step in span]
-    dims = tuple(len(span) for span in ranges)
-    return Array(tuple([value.elements[offset] for offset in offsets]), dims)
 
 
 def _jsonb_subscript(arg: Function, keys: list[Function]) -> Function:
