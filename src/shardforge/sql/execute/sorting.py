@@ -21,7 +21,7 @@ from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Batches, Operator, chunks
 from shardforge.sql.execute.ordering import order_of
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import breathe, bury, parts
+from shardforge.turns import breathe, bury, each, parts
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000
@@ -77,6 +77,7 @@ def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row],
             values: list[Any] = []
             by: list[Any] = values
             order: list[int] = []
+            before: list[Row] = []
             try:
                 for part in parts(rows):
                     found = [function(row, ctx) for row in part]
@@ -87,9 +88,13 @@ def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row],
                     for some in parts(values):
                         by += [(last,) if v is None else (1 - last, v) for v in some]
                 order = order_of(by, descending=descending)
-                rows[:] = [rows[at] for part in parts(order) for at in part]
+                before = list(each(rows))
+                place = 0
+                for places in parts(order):  # in portions: a million rows at once would take 100 ms
+                    rows[place : place + len(places)] = [before[at] for at in places]
+                    place += len(places)
             finally:
-                for used in (values, by, order):
+                for used in (values, by, order, before):
                     bury(used)
 
     return sort
