@@ -7,6 +7,7 @@ import gc
 import logging
 import signal
 import socket
+import sys
 from collections.abc import Callable, Sequence
 
 import typer
@@ -14,7 +15,7 @@ import uvloop
 
 from shardforge import turns
 from shardforge.adapters.files import allow_many_files
-from shardforge.adapters.pacing import ClockPacer
+from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 from shardforge.adapters.stack import allow_deep_statements
 from shardforge.config import Config
 from shardforge.ids import NodeId
@@ -42,6 +43,8 @@ def serve(
     if config.sql.max_connections > files // 2:
         log.warning("sql.max_connections = %d is much for %d open files (ulimit -n)", config.sql.max_connections, files)
     turns.use(ClockPacer())
+    # A thread asks for the interpreter only after it has waited so long at a stretch, and each turn ends its wait.
+    sys.setswitchinterval(TURN_SECONDS / 2)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(lambda: Node(config, seeds=seeds, sockets=sockets, machine=machine), machine, ready))
 
