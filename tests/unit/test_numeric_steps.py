@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from decimal import Decimal
+from decimal import Context, Decimal
 
 import pytest
 
@@ -67,11 +67,13 @@ def test_whole_powers(exponent: int, pacer: Counting) -> None:
     assert pacer.breaths >= 7
 
 
-def test_results_that_postgresql_refuses() -> None:
+def test_large_results_are_given_up_to_their_limits() -> None:
+    assert numeric_math.numeric_exp(Decimal(6000)) == Context(prec=2606).exp(6000)
+    assert numeric_math.numeric_power(Decimal("2.0"), Decimal("8660.5")).adjusted() == 2607
     assert numeric_math.numeric_exp(Decimal("5999.99")).adjusted() == 2605
     for refused in (
-        lambda: numeric_math.numeric_exp(Decimal(6000)),
-        lambda: numeric_math.numeric_power(Decimal("2.0"), Decimal("8660.5")),
+        lambda: numeric_math.numeric_exp(Decimal(400_000)),
+        lambda: numeric_math.numeric_power(Decimal("2.0"), Decimal("8700.5")),
         lambda: money.from_numeric(Decimal("7" * 131_000)),
     ):
         with pytest.raises(QueryError) as error:

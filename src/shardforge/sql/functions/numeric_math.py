@@ -36,8 +36,6 @@ from shardforge.sql.types.numeric import (
 _RESULT_SCALE_MAX = 2 * DISPLAY_SCALE_MAX
 _LOG10_E = 0.434294481903252
 _GUARD_DIGITS = 20
-_EXPONENT_MAX = 3 * _RESULT_SCALE_MAX
-"""exp_var refuses arguments from here on."""
 
 
 def _context(digits: int) -> Context:
@@ -118,7 +116,7 @@ def numeric_exp(value: Decimal) -> Decimal:
 
 def _exponential(value: Decimal, scale: int) -> Decimal:
     magnitude = float(value) * _LOG10_E
-    if float(value) >= _EXPONENT_MAX:
+    if magnitude >= WEIGHT_MAX:  # PostgreSQL stops at e^6000; programs may rely on more here
         raise overflow()
     if magnitude < -scale - 1:
         return rescaled(ZERO, scale)
@@ -231,7 +229,7 @@ def _real_power(base: Decimal, exponent: Decimal) -> Decimal:
     context = _context(60)
     logarithm = context.multiply(steps.ln(context, size), exponent)
     estimate = float(logarithm)
-    if abs(estimate) >= _EXPONENT_MAX:
+    if abs(estimate) > _RESULT_SCALE_MAX * 3.01:
         if estimate > 0:
             raise overflow()
         return rescaled(ZERO, DISPLAY_SCALE_MAX)
