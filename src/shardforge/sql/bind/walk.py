@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from itertools import chain
@@ -39,21 +40,36 @@ def nodes(value: Any) -> Iterator[Any]:
 
 
 def _collect(value: Any, found: list[Any]) -> None:
-    if isinstance(value, tuple | list):
-        for item in value:
-            _collect(item, found)
-        return
-    names = field_names(type(value))
+    try:
+        names = _BRANCHES[type(value)]
+    except KeyError:
+        names = _BRANCHES[type(value)] = _branches(type(value))
     if names is not None:
         found.append(value)
         if not len(found) % 256:
             breathe()
         for name in names:
-            inner = getattr(value, name)
-            if inner is not None and type(inner) not in _LEAVES:
+            if (inner := getattr(value, name)) is not None:
                 _collect(inner, found)
+    elif isinstance(value, _SEQUENCES):
+        for item in value:
+            if type(item) not in _LEAVES:
+                _collect(item, found)
 
 
+def _branches(kind: Any) -> tuple[str, ...] | None:
+    """The fields of a dataclass that may hold parts of a tree; None for any other type."""
+    if not is_dataclass(kind):
+        return None
+    if kind is tree.Const:
+        return ()
+    return tuple(field.name for field in fields(kind) if not _WITHOUT_NODES.fullmatch(str(field.type)))
+
+
+_BRANCHES: dict[type, tuple[str, ...] | None] = {}
+_WITHOUT_NODES = re.compile(r"(?:\b(?:int|str|bool|None|ColumnId|Table|tuple|Mapping)\b|\W)+")
+"""Annotations, which are text."""
+_SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -38,10 +38,18 @@ class ColumnIds:
         return ColumnId(self._last)
 
 
+_WITHOUT_COLUMNS = (tree.ColumnRef, tree.Const, tree.Call)
+"""Most nodes are of these kinds, which make no columns."""
+
+
 def _all_ids(statement: Any) -> set[ColumnId]:
-    found = walk.references(statement)
-    found |= defined(statement)
+    found: set[ColumnId] = set()
     for node in walk.nodes(statement):
+        if isinstance(node, tree.ColumnRef):
+            found.add(node.column)
+        if isinstance(node, _WITHOUT_COLUMNS):
+            continue
+        found.update(_made_by(node))
         for name in ("row", "old", "existing", "excluded"):
             mapping = getattr(node, name, None)
             if isinstance(mapping, dict):
@@ -82,17 +90,17 @@ _SOURCES = (
 
 def defined(value: Any) -> set[ColumnId]:
     """Every column that some node under `value` makes."""
-    found: set[ColumnId] = set()
-    for node in walk.nodes(value):
-        if isinstance(node, _SOURCES):
-            found.update(walk.columns_of(node))
-        elif isinstance(node, tree.Window):
-            found.update(column for column, _ in node.calls)
-        elif isinstance(node, Apply):
-            found.add(node.column)
-        elif isinstance(node, Given):
-            found.update(node.columns)
-    return found
+    return {column for node in walk.nodes(value) if not isinstance(node, _WITHOUT_COLUMNS) for column in _made_by(node)}
+
+
+def _made_by(node: Any) -> Iterable[ColumnId]:
+    if isinstance(node, _SOURCES):
+        return walk.columns_of(node)
+    if isinstance(node, tree.Window):
+        return [column for column, _ in node.calls]
+    if isinstance(node, Apply):
+        return (node.column,)
+    return node.columns if isinstance(node, Given) else ()
 
 
 def free_columns(relation: Relation) -> frozenset[ColumnId]:
