@@ -172,6 +172,8 @@ def domain_default(oid: int, catalog: CatalogSnapshot) -> str | None:
 
 def types_named(text: str) -> set[int]:
     """The oids of the enums, ranges, domains, objects of extensions and of text search that stored text names."""
+    if "pg_catalog." not in text and "'::reg" not in text:
+        return set()
     found = (int(match[1]) for pattern in (_NAMED, _FIELD) for match in pattern.finditer(text))
     return {base_of(oid) if oid in RANGE_OIDS else oid for oid in found} | objects_named(text)
 
@@ -211,21 +213,20 @@ def _collation_below(kept: str) -> set[int]:
 
 def types_of(relation: Table | View) -> set[int]:
     """The enums, domains, collations and types of extensions that a table or view has columns of, or names."""
-    found: set[int] = set()
-    for column in relation.columns:
-        if not column.dropped:
-            found |= type_below(column.type_oid) | type_below(column.domain) | _collation_below(column.collation)
-            if column.default is not None or column.generated is not None:
-                found |= types_named(f"{column.default} {column.generated}")
-    if isinstance(relation, View):
-        return found.union(relation.depends_on_types)
-    for check in relation.checks:
-        found |= types_named(check.expression)
-    for index in relation.indexes:
-        found |= types_named(index.predicate or "")
-        for part in index.columns:
-            found |= types_named(part.expression or "") | type_below(part.type_oid) | _collation_below(part.collation)
-    return found
+    columns = [column for column in relation.columns if not column.dropped]
+    oids = {column.type_oid for column in columns} | {column.domain for column in columns}
+    collations = {column.collation for column in columns}
+    texts = {column.default for column in columns} | {column.generated for column in columns}
+    if isinstance(relation, Table):
+        parts = [part for index in relation.indexes for part in index.columns]
+        oids |= {part.type_oid for part in parts}
+        collations |= {part.collation for part in parts}
+        texts |= {part.expression for part in parts} | {index.predicate for index in relation.indexes}
+        texts |= {check.expression for check in relation.checks}
+    found = set(relation.depends_on_types if isinstance(relation, View) else ())
+    return found.union(
+        *map(type_below, oids), *map(_collation_below, collations), *map(types_named, filter(None, texts))
+    )
 
 
 @contextmanager

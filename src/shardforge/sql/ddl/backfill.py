@@ -46,17 +46,31 @@ Evaluate = Callable[[Row], Any]
 def row_writer(ddl: Ddl, table: Table) -> RowWriter:
     """Keys, entries and codec of the table's rows, with its index expressions bound."""
     bound: dict[int, list[tree.Expression | None]] = {
-        index.id: [
-            None if part.expression is None else expressions.bind(ddl, table, part.expression) for part in index.columns
-        ]
-        for index in table.indexes
+        index.id: _bound_columns(ddl, table, index) for index in table.indexes
     }
     predicates: dict[int, tree.Expression] = {
-        index.id: expressions.bind(ddl, table, index.predicate)
-        for index in table.indexes
-        if index.predicate is not None
+        index.id: found for index in table.indexes if (found := _bound_predicate(ddl, table, index)) is not None
     }
     return RowWriter(table, bound, predicates)
+
+
+def index_writer(ddl: Ddl, table: Table, index: Index) -> IndexWriter:
+    """The entries of one index of the table."""
+    position = stored_positions(table)
+    layout = {tree.ColumnId(attnum): offset for attnum, offset in position.items()}
+    return IndexWriter(
+        table, index, position, layout, _bound_columns(ddl, table, index), _bound_predicate(ddl, table, index)
+    )
+
+
+def _bound_columns(ddl: Ddl, table: Table, index: Index) -> list[tree.Expression | None]:
+    return [
+        None if part.expression is None else expressions.bind(ddl, table, part.expression) for part in index.columns
+    ]
+
+
+def _bound_predicate(ddl: Ddl, table: Table, index: Index) -> tree.Expression | None:
+    return None if index.predicate is None else expressions.bind(ddl, table, index.predicate)
 
 
 async def _scan(
@@ -83,10 +97,11 @@ async def scan_rows(
     ddl: Ddl, table: Table, reading: Transaction | None = None
 ) -> AsyncGenerator[list[tuple[bytes, Row]], None]:
     """Chunks of (row key, row in the newest layout), every row of the table once; as `reading` sees them."""
-    decode = row_codec(table).decode
+    decode = None
     async with aclosing(_scan(ddl, table, reading)) as chunks:
         async for chunk in chunks:
             for start in range(0, len(chunk), ROWS_A_TURN):
+                decode = decode or row_codec(table).decode  # most tables that migrations change have no rows
                 part = chunk[start : start + ROWS_A_TURN]
                 yield [(key, decode(value)) for key, value in part]
                 await asyncio.sleep(0)  # a scan in memory never waits: let others run
@@ -165,7 +180,7 @@ def entries_of(table: Table, index: Index) -> codec.Dropped:
 async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Write the entries of the table's new index, then the descriptor. Raises: 23505."""
     table = replace(table, version=table.version + 1)
-    entries = next(w for w in row_writer(ddl, table).indexes if w.index.id == index.id)
+    entries = index_writer(ddl, table, index)
     context = ddl.ctx.execution
     writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
     shown = ddl.store.progress
@@ -203,7 +218,7 @@ def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
 
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
     """23505 when two rows have the same key in an index whose entries do not tell."""
-    keys = next(w for w in row_writer(ddl, table).indexes if w.index.id == index.id)
+    keys = index_writer(ddl, table, index)
     encode = IndexSpace(table, guard_of(index)).unique_key
     context = ddl.ctx.execution
     seen: set[bytes] = set()

@@ -17,7 +17,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
-from shardforge.sql.ddl.backfill import build_index, row_writer, scan_rows
+from shardforge.sql.ddl.backfill import build_index, index_writer, scan_rows
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.create_index import check_kept, check_method, included, index_part
 from shardforge.sql.ddl.definition import ExclusionDefinition
@@ -115,7 +115,7 @@ async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> 
 
 async def _verify(ddl: Ddl, table: Table, index: Index) -> None:
     """Raises: 23P01 when two rows exclude each other."""
-    entries = next(writer for writer in row_writer(ddl, table).indexes if writer.index.id == index.id)
+    entries = index_writer(ddl, table, index)
     comparison, guard = Comparison(entries), IndexSpace(table, guard_of(index))
     places, context = equal_places(index), ddl.ctx.execution
     groups: dict[bytes, list[Sequence[Any]]] = {}

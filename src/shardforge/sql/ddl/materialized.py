@@ -47,16 +47,17 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     table = find(ddl, into["rel"])
     assert isinstance(table, Table), "it has just been made"
     columns = tuple(visible_columns(table))
+    text = stored_text(query, [column.name for column in columns])
     view = View(
         id=table.id,
         name=table.name,
         schema_id=table.schema_id,
-        query=stored_text(query, [column.name for column in columns]),
+        query=text,
         columns=columns,
         depends_on=tuple(sorted(used)),  # type: ignore[arg-type]
         search_path=ddl.search_path,
         depends_on_columns=tuple(sorted(columns_used(bound, used))),
-        depends_on_types=types_used(bound, query),
+        depends_on_types=types_used(bound, text),
         depends_on_routines=routines_used(bound),
     )
     table = replace(table, query=view, populated=False, version=table.version + 1)

@@ -171,16 +171,17 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
     select = {"targetList": [one], "fromClause": [{"RangeVar": node["table"]}], "whereClause": node[clause]}
     query = {"SelectStmt": {**select, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}}
     resolved, used, bound = resolve_query(ddl, query)
+    text = stored_text(resolved, [UNNAMED])
     return View(
         id=TableId(0),
         name="",
         schema_id=0,
-        query=stored_text(resolved, [UNNAMED]),
+        query=text,
         columns=(),
         depends_on=tuple(TableId(oid) for oid in sorted(used)),
         search_path=ddl.search_path,
         depends_on_columns=tuple(sorted(columns_used(bound, used))),
-        depends_on_types=(*types_used(bound, resolved), *routines_used(bound)),
+        depends_on_types=(*types_used(bound, text), *routines_used(bound)),
     )
 
 

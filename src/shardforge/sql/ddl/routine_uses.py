@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.ddl.routine_bodies import statements_of
 from shardforge.sql.ddl.view_ddl import columns_used, routines_used, types_used
+from shardforge.sql.parse import deparse_statement
 from shardforge.sql.types import oids
 
 
@@ -28,7 +29,7 @@ def uses_of(routine: Routine, environment: BindEnvironment) -> Uses | None:
         named = {found.id for _, found in names.relations.values()}
         relations |= named | set(_sequences(bound))
         columns |= set(columns_used(bound, named)) | set(_columns_changed(bound))
-        others |= {*types_used(bound, node), *routines_used(bound)}
+        others |= {*types_used(bound, deparse_statement(node)), *routines_used(bound)}
     return Uses(tuple(sorted(relations)), tuple(sorted(columns)), tuple(sorted(others)))
 
 

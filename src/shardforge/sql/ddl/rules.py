@@ -296,7 +296,7 @@ def _learned(ddl: Ddl, relation: Relation, event: str, node: Node) -> _Learned:
 def _others_used(ddl: Ddl, statement: Node, uses: NameUses, bound: BoundStatement) -> tuple[int, ...]:
     """The types, routines and objects of other kinds that a statement needs."""
     resolved = NameResolver(ddl, uses, statement).visit(statement)
-    return (*types_used(bound, resolved), *routines_used(bound))
+    return (*types_used(bound, deparse_statement(resolved)), *routines_used(bound))
 
 
 def _with_columns(ddl: Ddl, node: Node) -> Node:

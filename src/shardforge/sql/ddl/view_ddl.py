@@ -22,7 +22,6 @@ from shardforge.sql.ddl.definition import output_collation
 from shardforge.sql.ddl.names import checked_name, creation_schema, strings, temporary_schema
 from shardforge.sql.ddl.view_options import read_view_options, with_options
 from shardforge.sql.ddl.view_query import resolve_query, stored_text
-from shardforge.sql.parse import deparse_statement
 from shardforge.sql.pgdata import EXTENSION_OIDS
 from shardforge.sql.types.registry import format_type
 
@@ -41,12 +40,13 @@ async def create_view(ddl: Ddl, node: Node) -> str:
         ddl.notice(f'view "{name}" will be a temporary view')
         schema = await temporary_schema(ddl)
     columns = _columns(bound, strings(node.get("aliases", [])))
+    text = stored_text(query, [column.name for column in columns])
     row_type = await ddl.new_row_type()
     view = View(
         id=TableId(await ddl.new_oid()),
         name=name,
         schema_id=schema.id,
-        query=stored_text(query, [column.name for column in columns]),
+        query=text,
         columns=columns,
         owner=ddl.owner,
         depends_on=tuple(TableId(oid) for oid in sorted(used)),
@@ -55,7 +55,7 @@ async def create_view(ddl: Ddl, node: Node) -> str:
         type_oid=row_type,
         array_type_oid=row_type + 1,
         temporary_session=schema.temporary_session,
-        depends_on_types=types_used(bound, query),
+        depends_on_types=types_used(bound, text),
         depends_on_routines=routines_used(bound),
     )
     options = read_view_options(node.get("options", []))
@@ -96,16 +96,17 @@ def columns_used(bound: tree.BoundStatement, used: set[int]) -> Iterator[tuple[i
                     yield part.table.id, attnum
 
 
-def types_used(bound: tree.BoundStatement, query: Node) -> tuple[int, ...]:
+def types_used(bound: tree.BoundStatement, query: str) -> tuple[int, ...]:
     """The enums that a query's columns and expressions are of, and the objects of text search and collations that it
-    names. `query`: with its names resolved."""
-    found = objects_named(deparse_statement(query))
+    names. `query`: its text, with the names resolved."""
+    found = objects_named(query)
+    types: set[int] = set()
     for part in walk.nodes(bound):
         if isinstance(getattr(part, "type", None), int):
-            found |= type_below(part.type) | type_below(getattr(part, "domain", 0))
+            types |= {part.type, getattr(part, "domain", 0)}
         if getattr(part, "proc", 0) in EXTENSION_OIDS:
             found.add(part.proc)
-    return tuple(sorted(found))
+    return tuple(sorted(found.union(*map(type_below, types))))
 
 
 def routines_used(bound: tree.BoundStatement) -> tuple[int, ...]:
