@@ -16,6 +16,10 @@ Source: PostgreSQL 15, appendix A (error codes) and chapter 55.8 (error fields).
 from __future__ import annotations
 
 import enum
+from typing import Final
+
+TEXT_MAX: Final = 1 << 20
+"""Characters of a message or detail. One that quotes a longer value loses its middle: logs and spans read all of it."""
 
 
 class Reaction(enum.Enum):
@@ -39,6 +43,10 @@ def reaction_to(sqlstate: str) -> Reaction:
     if sqlstate[:2] in ("XX", "58"):
         return Reaction.INTERNAL
     return Reaction.FIX_STATEMENT
+
+
+def _abridged(text: str) -> str:
+    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX // 2]}...{text[-TEXT_MAX // 2 :]}"
 
 
 class DatabaseError(Exception):
@@ -66,10 +74,10 @@ class DatabaseError(Exception):
         datatype: str = "",
         constraint: str = "",
     ) -> None:
-        super().__init__(message)
-        self.message = message
+        self.message = _abridged(message)
+        super().__init__(self.message)
         self.sqlstate = sqlstate or self.default_sqlstate
-        self.detail = detail
+        self.detail = _abridged(detail)
         self.hint = hint
         self.context = context
         self.position = position
