@@ -13,6 +13,7 @@ added to a local variable with `+=`: a string that nothing else refers to grows 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -169,6 +170,59 @@ def cut(text: str, start: int, end: int) -> str:
         found += text[at : min(at + PIECE, end)]
         breathe()
     return found
+
+
+def section(value: Any, start: int, end: int) -> Any:
+    """`value[start:end]` of text or bytes; neither bound is negative."""
+    if len(value) <= PIECE:
+        return value[start:end]
+    end = min(end, len(value))
+    return cut(value, start, end) if isinstance(value, str) else part(value, start, end)
+
+
+def run_end(run: re.Pattern[str], text: str, start: int) -> int:
+    """`run.match(text, start).end()`, for a pattern that matches any number of some characters."""
+    while True:
+        found = run.match(text, start, start + SMALL)
+        assert found is not None, "an empty run always matches"
+        end = found.end()
+        if end < start + SMALL:
+            return end
+        start = end
+        breathe()
+
+
+def left_stripped(value: Any, characters: Any) -> Any:
+    """`value.lstrip(characters)`, of text or bytes."""
+    if len(value) * len(characters) <= SMALL:
+        return value.lstrip(characters)
+    start = 0
+    for piece in slices(value, SMALL // len(characters) or 1):
+        kept = len(piece.lstrip(characters))
+        start += len(piece) - kept
+        if kept:
+            break
+    return section(value, start, len(value))
+
+
+def right_stripped(value: Any, characters: Any) -> Any:
+    """`value.rstrip(characters)`."""
+    if len(value) * len(characters) <= SMALL:
+        return value.rstrip(characters)
+    size = SMALL // len(characters) or 1
+    for end in range(len(value), 0, -size):
+        start = max(end - size, 0)
+        if kept := len(value[start:end].rstrip(characters)):
+            return section(value, 0, start + kept)
+        breathe()
+    return value[:0]
+
+
+def stripped(value: Any, characters: Any) -> Any:
+    """`value.strip(characters)`."""
+    if len(value) * len(characters) <= SMALL:
+        return value.strip(characters)
+    return right_stripped(left_stripped(value, characters), characters)
 
 
 def text_of(pieces: list[str]) -> str:

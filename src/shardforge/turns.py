@@ -103,16 +103,6 @@ def breathe() -> None:
     _pacer.breathe()
 
 
-def after_a_breath(function: Callable[[Any], T]) -> Callable[[Any], T]:
-    """The function, with a breath before each call: for libraries that call it many times."""
-
-    def call(argument: Any) -> T:
-        breathe()
-        return function(argument)
-
-    return call
-
-
 def on_thread(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, which lets the interpreter go, while the others have their turns. Raises: as `breathe`."""
     return _pacer.on_thread(function, *args)

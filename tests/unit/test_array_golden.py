@@ -62,10 +62,6 @@ def test_answers_are_postgresqls(file: str, compute: Any) -> None:
     assert not wrong, f"{len(wrong)} differ, first:\n" + "\n".join(wrong[:5])
 
 
-def test_a_null_bound_makes_a_slice_null() -> None:
-    assert arrays.slice_array(Array((1, 2)), [(None, 1)], null_bound=True) is None
-
-
 def test_nested_constructor_needs_equal_shapes() -> None:
     assert arrays.build_nested([Array((1, 2)), Array((3, 4))]) == Array((1, 2, 3, 4), (2, 2))
     assert arrays.build_nested([Array(()), None]) == Array(())

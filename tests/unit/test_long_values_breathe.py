@@ -12,6 +12,7 @@ from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import registry as types
+from shardforge.sql.types import tokens
 from shardforge.sql.types.values import Array, Jsonb
 from tests.breaths import Counting
 from tests.golden.calls import Settings, context
@@ -85,6 +86,26 @@ def test_a_function_of_a_long_value(signature: str, pacer: Counting) -> None:
     with suppress(QueryError) if name == "to_date" else nullcontext():  # the text is no date of that form
         call.call(*([context(Settings())] if call.needs_context else []), *CALLS[signature])
     assert pacer.breaths >= EACH
+
+
+WORD = "a\\b" * 100_000
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("hstore", f'k=>"{WORD}"', f'"k"=>"{"ab" * 100_000}"'),
+        ("jsonpath", f'$."{WORD}"', f'$."{WORD}"'),
+        ("int4range", f"[{'0' * 300_000}1,2]", "[1,3)"),
+        ("ltree", "a" * 300_000, "a" * 300_000),
+    ],
+    ids=lambda value: value[:9],
+)
+def test_one_long_token_is_read_on_a_thread(name, text, expected, pacer, monkeypatch):
+    monkeypatch.setattr(tokens, "MOMENT_SECONDS", 0)
+    type_, settings = types.type_named(name) or types.extension_type(name), context(Settings()).settings
+    assert types.output_function(type_.oid, settings)(types.input_function(type_.oid, settings)(text)) == expected
+    assert pacer.threads
 
 
 def test_the_likeness_of_long_texts(pacer: Counting) -> None:

@@ -5,9 +5,11 @@ Source: PostgreSQL 15, src/backend/utils/adt/regproc.c.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind.scope import Shared
@@ -18,6 +20,10 @@ from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
 from shardforge.storedtypes import is_composite
+from shardforge.turns import breathe
+
+_BARE: Final = re.compile(r'[^."\s]*+')
+_SPACE: Final = re.compile(r"\s*+")
 
 
 def split_name(text: str) -> list[str]:
@@ -26,31 +32,29 @@ def split_name(text: str) -> list[str]:
     i = 0
     text = text.strip()
     while True:
+        breathe()
         if i < len(text) and text[i] == '"':
             part, i = _quoted(text, i)
         else:
-            start = i
-            while i < len(text) and text[i] not in '."' and not text[i].isspace():
-                i += 1
-            part = text[start:i].lower()
+            start, i = i, copies.run_end(_BARE, text, i)
+            part = copies.changed(copies.cut(text, start, i), str.lower)
         if not part:
             raise QueryError("invalid name syntax", "42602")
         parts.append(part)
-        while i < len(text) and text[i].isspace():
-            i += 1
+        i = copies.run_end(_SPACE, text, i)
         if i == len(text):
             return parts
         if text[i] != ".":
             raise QueryError("invalid name syntax", "42602")
         i += 1
-        while i < len(text) and text[i].isspace():
-            i += 1
+        i = copies.run_end(_SPACE, text, i)
 
 
 def _quoted(text: str, i: int) -> tuple[str, int]:
     out = []
     i += 1
     while True:
+        breathe()
         end = text.find('"', i)
         if end < 0:
             raise QueryError("invalid name syntax", "42602")

@@ -76,11 +76,9 @@ def subscript(array: Array | None, indices: Sequence[int | None]) -> Any:
     return array.elements[position]
 
 
-def slice_array(
-    array: Array | None, bounds: Sequence[tuple[Bound, Bound]], *, null_bound: bool = False
-) -> Array | None:
-    """array[l:u]...: None for a bound left out (`null_bound` says that one given is NULL)."""
-    if array is None or null_bound:
+def slice_array(array: Array | None, bounds: Sequence[tuple[Bound, Bound]]) -> Array | None:
+    """array[l:u]...: None for a bound left out."""
+    if array is None:
         return None
     if not array.dims or len(bounds) > len(array.dims):
         return EMPTY

@@ -16,6 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.record import field_types, record_sort_key
 from shardforge.sql.types.registry import sort_key
+from shardforge.sql.types.strings import bpchar_sort_key
 
 _NATIVE = {
     "eq": operator.eq,
@@ -216,7 +217,7 @@ def nan_smaller(a: Any, b: Any) -> Any:
 
 def _blank_insensitive(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
     def compare_bpchar(a: str, b: str) -> Any:
-        return compare(a.rstrip(" "), b.rstrip(" "))
+        return compare(bpchar_sort_key(a), bpchar_sort_key(b))
 
     return compare_bpchar
 
@@ -231,13 +232,13 @@ implements("bpcharcmp", "btbpchar_pattern_cmp")(_blank_insensitive(three_way))
 @implements("bpchar_larger")
 def bpchar_larger(a: str, b: str) -> str:
     """The greater, trailing blanks aside."""
-    return a if a.rstrip(" ") >= b.rstrip(" ") else b
+    return a if bpchar_sort_key(a) >= bpchar_sort_key(b) else b
 
 
 @implements("bpchar_smaller")
 def bpchar_smaller(a: str, b: str) -> str:
     """The lesser, trailing blanks aside."""
-    return a if a.rstrip(" ") <= b.rstrip(" ") else b
+    return a if bpchar_sort_key(a) <= bpchar_sort_key(b) else b
 
 
 # ---------------------------------------------------------------- vectors of oids

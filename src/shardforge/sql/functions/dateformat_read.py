@@ -39,6 +39,7 @@ from shardforge.sql.types.datetime_calendar import (
 )
 from shardforge.sql.types.datetime_text import apply_precision
 from shardforge.sql.types.datetime_tokens import Problem, refusal
+from shardforge.turns import breathe
 
 _SPACE = " \t\n\r\f\v"
 _INTEGER = re.compile(r"\s*[+-]?\d+")
@@ -117,6 +118,7 @@ class _Reader:
 
     def skip_spaces(self) -> None:
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
+            breathe()
             self.at += 1
             self.skipped += 1
 

@@ -205,6 +205,7 @@ def parse_template(template: str) -> tuple[TemplateNode, ...]:
 def _quoted(template: str, at: int, nodes: list[TemplateNode]) -> int:
     """Adds a quoted literal's characters; answers where it ends."""
     while at < len(template) and template[at] != '"':
+        breathe()
         if template[at] == "\\" and at + 1 < len(template):
             at += 1
         nodes.append(TemplateNode(NodeKind.CHARACTER, template[at]))

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import cache, cached_property, lru_cache, partial
+from functools import cache, cached_property, lru_cache
 from typing import Any, Final, Protocol
 
 import re2
@@ -20,10 +20,9 @@ import regex
 
 from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.sql.types.tokens import patiently
 from shardforge.turns import breathe, due, each, on_thread
 
-AT_ONCE_SECONDS: Final = 0.003
-"""A pattern that RE2 does not know gets so long on the event loop, then a thread of its own."""
 SECONDS_MAX: Final = 10.0
 """And then so long there."""
 LARGE_TEXT: Final = 500_000
@@ -296,13 +295,8 @@ def _ending(source: str, rest: int) -> Any:
 
 def _limited(method: Callable[..., Any], *args: Any) -> Found | None:
     """Call a method of `regex` with a time limit. Raises: 54001."""
-    breathe()
     try:
-        return method(*args, timeout=AT_ONCE_SECONDS)  # type: ignore[no-any-return]
-    except TimeoutError:
-        pass
-    try:
-        return on_thread(partial(method, concurrent=True, timeout=SECONDS_MAX), *args)  # type: ignore[no-any-return]
+        return patiently(method, *args, seconds_max=SECONDS_MAX)  # type: ignore[no-any-return]
     except TimeoutError:
         raise QueryError(
             "regular expression is too complex",

@@ -21,6 +21,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.encoding import digested, encode_base64
 from shardforge.sql.functions.pgcrypto import as_bytes, feedback
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.tokens import check_short
 from shardforge.sql.types.values import Array
 
 _CIPHERS: Final = {"aes": (7, 16), "aes128": (7, 16), "aes192": (8, 24), "aes256": (9, 32)}
@@ -35,6 +36,7 @@ _COUNT: Final = 0x60
 
 def _options(text: str) -> dict[str, str]:
     """`name=value, ...`. Raises: 39000."""
+    check_short(text, "the list of options")
     found = {}
     for part in filter(None, re.split(r"[\s,]+", text)):
         name, _, value = part.partition("=")

@@ -131,14 +131,6 @@ def character(code: int) -> str:
 # ---------------------------------------------------------------- parts
 
 
-def section(value: Any, start: int, end: int) -> Any:
-    """`value[start:end]` of text or bytes; neither bound is negative."""
-    if len(value) <= PIECE:
-        return value[start:end]
-    end = min(end, len(value))
-    return copies.cut(value, start, end) if isinstance(value, str) else copies.part(value, start, end)
-
-
 def _in_a_row(*values: Any) -> Any:
     """Long texts, or long bytes, as one."""
     return copies.enclosed("", values, "", "") if isinstance(values[0], str) else copies.joined(values)
@@ -150,14 +142,14 @@ def substring(value: Any, start: int, length: int) -> Any:
     if length < 0:
         raise QueryError("negative substring length not allowed", "22011")
     first, end = start - 1 if start > 0 else 0, start + length - 1 if start + length > 0 else 0
-    return value[first:end] if length <= PIECE else section(value, first, end)
+    return value[first:end] if length <= PIECE else copies.section(value, first, end)
 
 
 @implements("text_substr_no_len", "bytea_substr_no_len", "bitsubstr_no_len")
 def rest_from(value: Any, start: int) -> Any:
     """The string from a position on."""
     first = start - 1 if start > 0 else 0
-    return value[first:] if len(value) <= PIECE else section(value, first, len(value))
+    return value[first:] if len(value) <= PIECE else copies.section(value, first, len(value))
 
 
 @implements("textoverlay", "byteaoverlay", "bitoverlay")
@@ -170,7 +162,7 @@ def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
         raise QueryError("integer out of range", "22003")
     if len(value) + len(replacement) <= PIECE:
         return value[: start - 1] + replacement + value[max(end - 1, 0) :]
-    return _in_a_row(section(value, 0, start - 1), replacement, rest_from(value, end))
+    return _in_a_row(copies.section(value, 0, start - 1), replacement, rest_from(value, end))
 
 
 implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
@@ -231,37 +223,19 @@ def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
 @implements("ltrim", "ltrim1", "bytealtrim")
 def ltrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at the beginning."""
-    if len(value) * len(characters) <= SMALL:
-        return value.lstrip(characters)
-    start = 0
-    for piece in copies.slices(value, SMALL // len(characters) or 1):
-        kept = len(piece.lstrip(characters))
-        start += len(piece) - kept
-        if kept:
-            break
-    return section(value, start, len(value))
+    return copies.left_stripped(value, characters)
 
 
 @implements("rtrim", "rtrim1", "byteartrim")
 def rtrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at the end."""
-    if len(value) * len(characters) <= SMALL:
-        return value.rstrip(characters)
-    size = SMALL // len(characters) or 1
-    for end in range(len(value), 0, -size):
-        start = max(end - size, 0)
-        if kept := len(value[start:end].rstrip(characters)):
-            return section(value, 0, start + kept)
-        breathe()
-    return value[:0]
+    return copies.right_stripped(value, characters)
 
 
 @implements("btrim", "btrim1", "byteatrim")
 def btrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at either end."""
-    if len(value) * len(characters) <= SMALL:
-        return value.strip(characters)
-    return rtrim(ltrim(value, characters), characters)
+    return copies.stripped(value, characters)
 
 
 def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:

@@ -24,6 +24,7 @@ from shardforge.sql.functions.textsearch_words import (
     lexemes,
     words,
 )
+from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
     WEIGHTS,
@@ -38,7 +39,7 @@ from shardforge.sql.types.textsearch import (
     vector_of,
 )
 from shardforge.sql.types.values import Array, Jsonb
-from shardforge.turns import after_a_breath, breathe
+from shardforge.turns import breathe
 
 _STOP: Final = Word("")
 """Stands for a word that the dictionary leaves out."""
@@ -137,8 +138,7 @@ def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb) -> T
 
 def read_json(document: str) -> Any:
     """A json document with its numbers, and the names of its objects, as they are written."""
-    number = after_a_breath(Number)
-    return json.loads(document, parse_float=number, parse_int=number, object_pairs_hook=after_a_breath(Pairs))
+    return decoded(json.JSONDecoder(parse_float=Number, parse_int=Number, object_pairs_hook=Pairs), document)
 
 
 def json_to_tsvector(config: Configuration, document: str, flags: Jsonb) -> TsVector:

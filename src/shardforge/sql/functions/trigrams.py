@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from operator import itemgetter
 from typing import Any, Final
 
 from shardforge import copies
@@ -18,9 +17,11 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
-from shardforge.turns import after_a_breath, each
+from shardforge.turns import breathe, each
 
 _WORD: Final = re.compile(r"[^\W_]+")
+_IN_WORD: Final = re.compile(r"[^\W_]*+")
+_BETWEEN: Final = re.compile(r"[\W_]*+")
 _LIMITS: Final = {
     "pg_trgm.similarity_threshold": 0.3,
     "pg_trgm.word_similarity_threshold": 0.6,
@@ -33,7 +34,12 @@ def words_of(text: str) -> list[str]:
     if len(text) <= copies.SMALL:
         found: list[str] = _WORD.findall(folded(text))
         return found
-    return list(map(after_a_breath(itemgetter(0)), _WORD.finditer(folded(text))))
+    text, found, end = folded(text), [], 0
+    while (start := copies.run_end(_BETWEEN, text, end)) < len(text):
+        end = copies.run_end(_IN_WORD, text, start)
+        found.append(copies.cut(text, start, end))
+        breathe()
+    return found
 
 
 def pieces_of(word: str) -> list[str]:

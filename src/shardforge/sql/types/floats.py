@@ -15,6 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, invalid_input, plain, unpacker
 from shardforge.sql.types.boolean import WHITESPACE
+from shardforge.sql.types.long_numbers import shortened
 
 _SINGLE = struct.Struct("!f")
 _DOUBLE = struct.Struct("!d")
@@ -39,8 +40,8 @@ def single(value: float) -> float:
     return rounded
 
 
-def _parse(text: str, type_name: str, shown: str) -> tuple[float, str]:
-    stripped = text.strip(WHITESPACE)
+def _parse(text: str, type_name: str) -> tuple[float, str]:
+    stripped = shortened(text).strip(WHITESPACE)
     word = _WORDS.get(stripped.lower())
     if word is not None:
         return word, ""
@@ -48,18 +49,18 @@ def _parse(text: str, type_name: str, shown: str) -> tuple[float, str]:
         raise invalid_input(type_name, text)
     value = float(stripped)
     if math.isinf(value) or (value == 0 and re.search("[1-9]", re.split("[eE]", stripped)[0])):
-        raise QueryError(f'"{shown}" is out of range for type {type_name}', "22003")
+        raise QueryError(f'"{stripped}" is out of range for type {type_name}', "22003")
     return value, stripped
 
 
 def parse_float8(text: str) -> float:
     """float8in."""
-    return _parse(text, "double precision", text.strip(WHITESPACE))[0]
+    return _parse(text, "double precision")[0]
 
 
 def parse_float4(text: str) -> float:
     """float4in: rounded once, from the decimal digits."""
-    value, digits = _parse(text, "real", text.strip(WHITESPACE))
+    value, digits = _parse(text, "real")
     if not digits:
         return value
     rounded = single(value)

@@ -9,6 +9,7 @@ import json
 import re
 import struct
 from collections.abc import Iterable
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 from shardforge import copies
@@ -17,16 +18,17 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
+from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import in_order
 from shardforge.turns import breathe, each
 
 Hstore: TypeAlias = tuple[tuple[str, str | None], ...]
 
-_QUOTED: Final = r'"((?:[^"\\]|\\.)*)"'
-_KEY: Final = re.compile(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]|\\.)*))\s*", re.DOTALL)
-_VALUE: Final = re.compile(rf"\s*(?:{_QUOTED}|((?:[^\s,\\]|\\.)(?:[^\s,\\]|\\.)*))\s*", re.DOTALL)
+_QUOTED: Final = r'"((?:[^"\\]++|\\.)*)"'
+_KEY: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]++|\\.)*))\s*", re.DOTALL)
+_VALUE: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s,\\]|\\.)(?:[^\s,\\]++|\\.)*))\s*", re.DOTALL)
 _SPACE: Final = re.compile(r"\s*+")
-_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPE: Final = TokenPattern(r"\\(.)", re.DOTALL)
 _NUMBER: Final = struct.Struct("!i")
 
 
@@ -52,7 +54,7 @@ def _behind_space(text: str, at: int) -> int:
 
 
 def _part(found: re.Match[str]) -> str:
-    return _ESCAPE.sub(r"\1", found[2] if found[1] is None else found[1])
+    return _ESCAPE.sub(itemgetter(1), found[2] if found[1] is None else found[1])
 
 
 def parse_hstore(text: str) -> Hstore:

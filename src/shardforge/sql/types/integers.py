@@ -27,6 +27,7 @@ from shardforge.sql.types.base import (
     unpacker,
 )
 from shardforge.sql.types.boolean import WHITESPACE
+from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named, name_of
 from shardforge.sql.types.values import Array
 from shardforge.turns import each
@@ -45,7 +46,7 @@ def integer_parser(name: str, low: int, high: int) -> Callable[[str], int]:
             and (text.isdigit() or (text[1:].isdigit() and text[0] == "-"))
         ):
             return int(text)
-        match = _INTEGER.fullmatch(text)
+        match = _INTEGER.fullmatch(shortened(text))
         if match is None:
             raise invalid_input(name, text)
         digits = match[1]
@@ -151,8 +152,9 @@ def regtype_named(name: str) -> int:
     from shardforge.sql.types.registry import all_types
 
     bare = name.removeprefix("pg_catalog.")
+    lower = bare.lower()
     for candidate in all_types():
-        if bare == candidate.name or bare.lower() == candidate.display:
+        if bare == candidate.name or lower == candidate.display:
             return candidate.oid
     raise QueryError(f'type "{name}" does not exist', "42704")
 

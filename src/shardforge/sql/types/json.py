@@ -20,21 +20,24 @@ from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
-from shardforge.sql.types.json_outline import LARGE_TEXT, has_odd_escape
+from shardforge.sql.types.json_outline import has_odd_escape
 from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_escape
+from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.jsonpath import format_path, parse_path
 from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, in_order, json_key_order, members_of
-from shardforge.turns import ROWS, after_a_breath, breathe, each
+from shardforge.turns import ROWS, breathe, each
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
+_LONG_TEXT = 100_000
+"""The objects of a longer text are freed little by little."""
 _WIDE = Context(prec=_MAX_INTEGER_DIGITS + _MAX_SCALE)
 
 
 def json_number(text: str) -> Decimal:
     """A JSON number as numeric reads it: the exponent is applied, the written scale kept, no minus zero."""
     value = Decimal(text)
-    if "e" in text or "E" in text:
+    if "e" in text or "E" in text or len(text) > _MAX_INTEGER_DIGITS:
         exponent = value.as_tuple().exponent
         assert isinstance(exponent, int), "JSON has no NaN"
         if value and value.adjusted() >= _MAX_INTEGER_DIGITS:
@@ -58,44 +61,31 @@ def ordered_object(pairs: list[tuple[str, JsonTree]]) -> dict[str, JsonTree]:
     return found
 
 
-_decode = json.JSONDecoder(
+_TREES = json.JSONDecoder(
     object_pairs_hook=ordered_object,
     parse_float=json_number,
     parse_int=json_number,
     parse_constant=_refuse_constant,
-).decode
+)
 
 
 def _nothing(_: object) -> None:
     """What is only validated need not be kept."""
 
 
-_validate = json.JSONDecoder(
+_VALIDATION = json.JSONDecoder(
     object_pairs_hook=_nothing,
     parse_float=_nothing,
     parse_int=_nothing,
     parse_constant=_refuse_constant,
-).decode
-
-
-def _decoder_of(text: str, *, validates: bool) -> Callable[[str], Any]:
-    """What reads the text; a long one lets others have their turns at each number and object."""
-    if len(text) <= LARGE_TEXT:
-        return _validate if validates else _decode
-    number, of_pairs = (_nothing, _nothing) if validates else (json_number, ordered_object)
-    return json.JSONDecoder(
-        object_pairs_hook=after_a_breath(of_pairs),
-        parse_float=after_a_breath(number),
-        parse_int=after_a_breath(number),
-        parse_constant=_refuse_constant,
-    ).decode
+)
 
 
 def parse_tree(text: str) -> JsonTree:
     """The canonical tree of JSON text."""
     if not has_odd_escape(text):
         try:
-            tree: JsonTree = _decoder_of(text, validates=False)(text)
+            tree: JsonTree = decoded(_TREES, text)
         except RecursionError:
             raise too_deep() from None
         except ValueError:
@@ -123,13 +113,13 @@ def tree_of(node: Node, text: str) -> JsonTree:
 
 def parse_jsonb(text: str) -> Jsonb:
     """Reads jsonb."""
-    return (Jsonb if len(text) <= LARGE_TEXT else LongJsonb)(parse_tree(text))
+    return (Jsonb if len(text) <= _LONG_TEXT else LongJsonb)(parse_tree(text))
 
 
 def parse_json(text: str) -> str:
     """Reads json: checks the text and keeps it."""
     try:
-        _decoder_of(text, validates=True)(text)
+        decoded(_VALIDATION, text)
     except RecursionError:
         raise too_deep() from None
     except ValueError:

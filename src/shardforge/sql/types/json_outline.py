@@ -7,30 +7,24 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from shardforge import copies
 from shardforge.sql.types.json_text import Node, scan, too_deep
+from shardforge.sql.types.json_windows import SPACE, Reader, reader
 from shardforge.turns import breathe
 
-LARGE_TEXT: Final = 100_000
-"""Characters that are passed over in less than a millisecond."""
-_SPACE: Final = re.compile(r"[ \t\n\r]*+")
-_SCALAR: Final = re.compile(r"[^\s,\]}]++")
+_SCALAR: Final = re.compile(r"[^\s,\]}]*+")
 _KINDS: Final = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
-
-Skip = Callable[[str, int], tuple[Any, int]]
 
 
 def _nothing(_: object) -> None:
-    breathe()
+    """What is passed over need not be kept."""
 
 
-_skip: Final[Skip] = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
-_skip_with_care: Final[Skip] = json.JSONDecoder(
-    object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing
-).raw_decode
+_SKIPPING: Final = json.JSONDecoder(parse_int=str, parse_float=str)
+_SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing)
+"""Slower, but it leaves little to free."""
 
 
 def has_odd_escape(text: str) -> bool:
@@ -46,7 +40,7 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
     if not start and has_odd_escape(text):
         return scan(text, strict=strict)
     at = _space(text, start)
-    skip = _skip if len(text) <= LARGE_TEXT else _skip_with_care
+    skip = reader(_SKIPPING if len(text) <= copies.PIECE else _SKIPPING_MUCH, text)
     try:
         if text[at] == "{":
             return _object(text, at, skip)
@@ -59,29 +53,25 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
 
 def _space(text: str, at: int) -> int:
     """Behind the white space at a place."""
-    found = _SPACE.match(text, at)
-    assert found is not None, "an empty run always matches"
-    return found.end()
+    return copies.run_end(SPACE, text, at)
 
 
-def _value(text: str, at: int, skip: Skip) -> Node:
+def _value(text: str, at: int, skip: Reader) -> Node:
     first = text[at]
     if first == '"':
-        value, end = _skip(text, at)
+        value, end = skip(at)
         return Node("string", at, end, text=value)
     if first in "{[":
-        return Node(_KINDS[first], at, skip(text, at)[1])
-    found = _SCALAR.match(text, at)
-    assert found is not None, "the text is valid"
-    return Node(_KINDS.get(first, "number"), at, found.end())
+        return Node(_KINDS[first], at, skip(at)[1])
+    return Node(_KINDS.get(first, "number"), at, copies.run_end(_SCALAR, text, at))
 
 
-def _object(text: str, start: int, skip: Skip) -> Node:
+def _object(text: str, start: int, skip: Reader) -> Node:
     fields: list[tuple[str, Node]] = []
     at = _space(text, start + 1)
     while text[at] != "}":
         breathe()
-        name, end = _skip(text, at)
+        name, end = skip(at)
         value = _value(text, _space(text, _space(text, end) + 1), skip)
         fields.append((name, value))
         at = _space(text, value.end)
@@ -90,7 +80,7 @@ def _object(text: str, start: int, skip: Skip) -> Node:
     return Node("object", start, at + 1, fields=tuple(fields))
 
 
-def _array(text: str, start: int, skip: Skip) -> Node:
+def _array(text: str, start: int, skip: Reader) -> Node:
     items: list[Node] = []
     at = _space(text, start + 1)
     while text[at] != "]":

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.turns import breathe
 
@@ -79,9 +80,7 @@ class _Scanner:
     def advance(self) -> None:
         """Reads the next token into kind, value, start and end; kind "" is the end of the text."""
         text = self.text
-        match = _SPACE.match(text, self.end)
-        assert match is not None, "an empty run always matches"
-        self.start = at = match.end()
+        self.start = at = copies.run_end(_SPACE, text, self.end)
         if at >= len(text):
             self.kind, self.end = "", at
             return
@@ -121,20 +120,19 @@ class _Scanner:
         parts: list[str] = []
         high = ""
         while True:
-            match = _PLAIN.match(text, at)
-            assert match is not None, "an empty run always matches"
-            if match[0]:
+            end = copies.run_end(_PLAIN, text, at)
+            if end > at:
                 self.check_pair(high)
                 high = ""
-                parts.append(match[0])
-            at = match.end()
+                parts.append(copies.cut(text, at, end))
+            at = end
             char = text[at : at + 1]
             if not char or (char == "\\" and at + 1 >= len(text)):
                 raise invalid(f'Token "{text[self.start :]}" is invalid.')
             if char == '"':
                 self.check_pair(high)
                 self.end = at + 1
-                return "".join(parts)
+                return copies.enclosed("", parts, "", "")
             if char != "\\":
                 raise invalid(f"Character with value 0x{ord(char):02x} must be escaped.")
             breathe()

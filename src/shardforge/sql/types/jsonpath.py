@@ -12,6 +12,7 @@ from decimal import Decimal
 from json.encoder import encode_basestring as quote
 
 from shardforge.errors import QueryError
+from shardforge.sql.types.tokens import TokenPattern
 from shardforge.turns import breathe
 
 LAST_LEVEL = -1
@@ -73,16 +74,16 @@ _KEYWORDS = METHODS | {
     "unknown",
 }
 
-_TOKEN = re.compile(
+_TOKEN = TokenPattern(
     r"""(?P<space>[ \t\n\r\f]+|/\*.*?\*/)
     |(?P<number>(?:(?:0|[1-9]\d*)\.\d*|\.\d+|0|[1-9]\d*)(?:[eE][+-]?\d+)?)
-    |(?P<variable>\$(?:"(?:[^"\\]|\\.)*"|[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\"]+))
-    |(?P<string>"(?:[^"\\]|\\.)*")
+    |(?P<variable>\$(?:"(?:[^"\\]++|\\.)*"|[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\"]+))
+    |(?P<string>"(?:[^"\\]++|\\.)*")
     |(?P<operator>\*\*|&&|\|\||==|<>|!=|<=|>=|[?%$.\[\]{}()!<>@\#,*:\-+/=|&])
-    |(?P<name>(?:[^\s?%$.\[\]{}()|&!=<>@\#,*:\-+/\\"]|\\.)+)""",
+    |(?P<name>(?:[^\s?%$.\[\]{}()|&!=<>@\#,*:\-+/\\"]++|\\.)+)""",
     re.VERBOSE | re.DOTALL,
 )
-_ESCAPE = re.compile(r"\\(?:u\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|(.))", re.DOTALL)
+_ESCAPE = TokenPattern(r"\\(?:u\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _CONTROL = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 

@@ -17,10 +17,11 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
+from shardforge.sql.types.tokens import TokenPattern, check_short
 from shardforge.turns import breathe
 
 LABELS_MAX: Final = 65535
-_PATH: Final = re.compile(r"\w+(?:\.\w+)*")
+_PATH: Final = TokenPattern(r"\w++(?:\.\w++)*+")
 _LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{(\d*)(,?)(\d*)\})?")
 _LABEL: Final = r"[^.]+\."
 _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
@@ -31,9 +32,9 @@ _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
 
 def parse_path(text: str) -> str:
     """`Top.Science`; the empty path has no labels. Raises: 42601."""
-    if text and _PATH.fullmatch(text) is None:
-        good = _PATH.match(text)
-        at = 0 if good is None else good.end()
+    good = _PATH.match(text)
+    at = 0 if good is None else good.end()
+    if at < len(text):
         if at < len(text) and text[at] == ".":
             at += 1
         if at == len(text):
@@ -70,6 +71,7 @@ def _variant(text: str) -> str:
 @lru_cache(maxsize=512)
 def query_pattern(query: str) -> re.Pattern[str]:
     """A path pattern such as `Top.*.!a|b` as a regular expression. Raises: 42601."""
+    check_short(query, "an lquery")
     parts = []
     at = 0
     while True:
@@ -110,6 +112,7 @@ def _parse_query(text: str) -> str:
 @lru_cache(maxsize=512)
 def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     """`a & (b | !c)` as a tree: ('word', name, modifiers), ('!', x), ('&', x, y), ('|', x, y). Raises: 42601."""
+    check_short(text, "the query")
     tokens: deque[tuple[Any, ...]] = deque()
     at, end = 0, len(text.rstrip())
     while at < end:

@@ -10,11 +10,14 @@ from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 
 CENTS = range(-(1 << 63), 1 << 63)
 """Amounts that there are."""
+_LENGTH_MAX = 100_000
 _AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)")
 
 
 def parse_money(text: str) -> int:
     """cash_in: a sign or brackets, a dollar sign and commas may stand about the digits; half a cent is rounded up."""
+    if len(text) > _LENGTH_MAX:
+        raise QueryError(f"an amount of money has at most {_LENGTH_MAX} characters", "54000")
     found = _AMOUNT.fullmatch(text)
     if found is None:
         raise invalid_input("money", text)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
+from shardforge.sql.types.tokens import check_short
 
 V4, V6 = 2, 3
 _SIZES = {V4: 4, V6: 16}
@@ -216,6 +217,7 @@ _MAC8 = re.compile(r"[0-9a-fA-F]{2}(?:([:.-]?)[0-9a-fA-F]{2})*")
 
 def parse_macaddr(text: str) -> bytes:
     """macaddr_in."""
+    check_short(text, "a MAC address")
     for form in _MAC_FORMS:
         found = form.fullmatch(text)
         if found is not None:
@@ -231,6 +233,7 @@ def parse_macaddr(text: str) -> bytes:
 
 def parse_macaddr8(text: str) -> bytes:
     """macaddr8_in: six octets are widened to eight."""
+    check_short(text, "a MAC address")
     stripped = text.strip()
     octets = re.sub(r"[:.-]", "", stripped)
     separators = set(re.findall(r"[:.-]", stripped))

@@ -16,6 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, invalid_input, plain
 from shardforge.sql.types.boolean import WHITESPACE
+from shardforge.sql.types.long_numbers import shortened
 
 WEIGHT_MAX = 131_072
 """Digits before the decimal point."""
@@ -86,7 +87,7 @@ def parse_numeric(text: str) -> Decimal:
     if _PLAIN.fullmatch(text) is not None:
         plain = Decimal(text)
         return plain or plain.copy_abs()
-    stripped = text.strip(WHITESPACE)
+    stripped = shortened(text).strip(WHITESPACE)
     match = _NUMBER.fullmatch(stripped)
     if match is None:
         word = _WORDS.get(stripped.lower())

@@ -19,6 +19,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime_calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
 from shardforge.sql.types.registry import codec
+from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Multirange, Range
 from shardforge.storedtypes import range_of, subtype_of
 from shardforge.turns import breathe
@@ -160,8 +161,8 @@ def bounds_of(oid: int) -> Bounds:
 
 # ---- text ----------------------------------------------------------------------------------------
 
-_BOUND: Final = re.compile(r'(?>(?:[^\\",)\]]|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)', re.DOTALL)
-_ESCAPED: Final = re.compile(r'\\(.)|"((?:[^\\"]|\\.|"")*)"', re.DOTALL)
+_BOUND: Final = TokenPattern(r'(?>(?:[^\\",)\]]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)', re.DOTALL)
+_ESCAPED: Final = TokenPattern(r'\\(.)|"((?:[^\\"]++|\\.|"")*)"', re.DOTALL)
 _MUST_QUOTE: Final = re.compile(r'[\s"\\()\[\],]')
 _SPACE: Final = " \t\n\r\v\f"
 
@@ -229,8 +230,8 @@ def format_range(value: Range, write: Output) -> str:
     return f"{'[' if flags & LOWER_INC else '('}{first},{last}{']' if flags & UPPER_INC else ')'}"
 
 
-_PART: Final = re.compile(
-    r'\s*(?:empty|[\[(](?>(?:[^\\"\])]|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)[\])])\s*', re.IGNORECASE | re.DOTALL
+_PART: Final = TokenPattern(
+    r'\s*(?:empty|[\[(](?>(?:[^\\"\])]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)[\])])\s*', re.IGNORECASE | re.DOTALL
 )
 
 

@@ -82,7 +82,7 @@ def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
 
 def bpchar_sort_key(value: str) -> str:
     """Trailing blanks do not count."""
-    return value.rstrip(" ")
+    return value.rstrip(" ") if len(value) <= copies.SMALL else str(copies.right_stripped(value, " "))
 
 
 # ---------------------------------------------------------------- name, "char"

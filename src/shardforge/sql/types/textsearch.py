@@ -20,6 +20,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
+from shardforge.sql.types.tokens import TokenPattern
 from shardforge.turns import breathe, each
 
 TsVector: TypeAlias = tuple[tuple[str, tuple[int, ...]], ...]
@@ -33,12 +34,12 @@ VECTOR_BYTES_MAX: Final = 1_048_575
 """Of lexemes and their places, as PostgreSQL stores them."""
 FEW: Final = VECTOR_BYTES_MAX // (LEXEME_BYTES_MAX + 2 * PLACES_MAX + 2)
 """So many lexemes always fit."""
-_WORD_AHEAD: Final = re.compile(r"\s*+\S")
-_LEXEME: Final = re.compile(
-    r"\s*(?:'((?:[^'\\]|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]|\\.)*|:(?=\S)(?:[^\s\\]|\\.)*))", re.DOTALL
+_WORD_AHEAD: Final = TokenPattern(r"\s*+\S")
+_LEXEME: Final = TokenPattern(
+    r"\s*(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]++|\\.)*|:(?=\S)(?:[^\s\\]++|\\.)*))", re.DOTALL
 )
-_PLACES: Final = re.compile(r":(\d+[Dd]*[ABCabc*]?(?:,\d+[Dd]*[ABCabc*]?)*)(?=\s|\Z)")
-_ESCAPED: Final = re.compile(r"\\(.)|''", re.DOTALL)
+_PLACES: Final = TokenPattern(r":(\d+[Dd]*[ABCabc*]?(?:,\d+[Dd]*[ABCabc*]?)*)(?=\s|\Z)")
+_ESCAPED: Final = TokenPattern(r"\\(.)|''", re.DOTALL)
 
 
 def _plain(text: str) -> str:
@@ -152,8 +153,8 @@ class Both(NamedTuple):
 
 Query: TypeAlias = Word | Not | Both
 
-_TOKEN: Final = re.compile(
-    r"\s*(?:([&|!()])|<(-|\d+)>|(?:'((?:[^'\\]|''|\\.)*)'|((?:[^\s'&|!()<:\\]|\\.)(?:[^\s&|!()<:\\]|\\.)*))"
+_TOKEN: Final = TokenPattern(
+    r"\s*(?:([&|!()])|<(-|\d+)>|(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s'&|!()<:\\]|\\.)(?:[^\s&|!()<:\\]++|\\.)*))"
     r"(?::([*ABCDabcd]*))?)",
     re.DOTALL,
 )

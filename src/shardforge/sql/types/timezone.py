@@ -27,6 +27,8 @@ _LAST = days_of(9999, 1, 1) * USECS_PER_DAY
 _CYCLE = 146_097 * USECS_PER_DAY
 _CYCLE_START = days_of(2400, 1, 1) * USECS_PER_DAY
 _UNIX_SHIFT = 946_684_800
+_NAME_MAX = 1000
+"""PostgreSQL reads 255 characters of a zone's name."""
 _MAX_POSIX_HOURS = 167
 
 
@@ -126,6 +128,8 @@ def _zone_file(name: str) -> bytes:
 @functools.lru_cache(maxsize=1024)
 def find_zone(name: str) -> Zone | None:
     """The zone of a full name (any case) or a POSIX specification such as `EST5EDT`; None when neither."""
+    if len(name) > _NAME_MAX:
+        return None
     if name.upper() in ("UTC", "GMT"):
         return FixedZone(name.upper(), 0, name.upper())
     known = zone_names().get(name.lower())
@@ -229,6 +233,8 @@ def require_zone(name: str) -> Zone:
 
 def abbreviation_offset(abbreviation: str) -> int | Zone | None:
     """Seconds east for a fixed abbreviation, the zone behind a changing one, None for no abbreviation."""
+    if len(abbreviation) > _NAME_MAX:
+        return None
     fixed = FIXED.get(abbreviation.lower())
     if fixed is not None:
         return fixed[0]

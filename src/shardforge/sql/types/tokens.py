@@ -1,0 +1,65 @@
+"""Regular expressions that read the tokens of a value's text, however long a token is.
+
+Python's `re` keeps the interpreter until it has an answer. So in a long text `regex` looks, and goes on on a thread
+when a token takes it more than a moment.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import Any, Final
+
+from shardforge import copies
+from shardforge.errors import QueryError
+from shardforge.turns import breathe, on_thread
+
+MOMENT_SECONDS: Final = 0.002
+
+
+def check_short(text: str, what: str) -> None:
+    """For what nobody writes at length, and no pattern reads in pieces. Raises: 54000."""
+    if len(text) > copies.SMALL:
+        raise QueryError(f"{what} is too long: it may have {copies.SMALL} characters", "54000")
+
+
+class TokenPattern:
+    """The methods of a compiled pattern."""
+
+    def __init__(self, source: str, flags: int = 0) -> None:
+        self._pattern = re.compile(source, flags)
+
+    @cached_property
+    def _patient(self) -> Any:
+        import regex  # takes 20 ms, and few nodes ever see such a text
+
+        return regex.compile(self._pattern.pattern, self._pattern.flags & (re.DOTALL | re.VERBOSE | re.IGNORECASE))
+
+    def match(self, text: str, at: int = 0) -> re.Match[str] | None:
+        """The token that begins at a place."""
+        if len(text) <= copies.SMALL:
+            return self._pattern.match(text, at)
+        found: re.Match[str] | None = patiently(self._patient.match, text, at)
+        return found
+
+    def sub(self, replacement: Callable[[re.Match[str]], str], text: str) -> str:
+        """The text with each token replaced. No token is empty."""
+        if len(text) <= copies.SMALL:
+            return self._pattern.sub(replacement, text)
+        made, at = "", 0
+        while (found := patiently(self._patient.search, text, at)) is not None:
+            made += copies.cut(text, at, found.start())
+            made += replacement(found)
+            at = found.end()
+        rest = copies.cut(text, at, len(text))
+        return copies.text_of([made, rest]) if made else rest
+
+
+def patiently(method: Callable[..., Any], *args: Any, seconds_max: float | None = None) -> Any:
+    """A method of a pattern of `regex`, on a thread if it takes more than a moment. Raises: TimeoutError."""
+    breathe()
+    try:
+        return method(*args, timeout=MOMENT_SECONDS)
+    except TimeoutError:
+        return on_thread(partial(method, concurrent=True, timeout=seconds_max), *args)
