@@ -13,7 +13,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated
 
-import psycopg
 import typer
 
 from shardforge.cli.cluster import ask_status
@@ -128,5 +127,7 @@ def _settle(address: str) -> None:
 def _load(port: int) -> None:
     """Put the sample data in."""
     dsn = f"host=127.0.0.1 port={port} user=shardforge dbname=shardforge"
+    import psycopg  # a quarter of a second, which other commands are spared
+
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute(SAMPLE)
