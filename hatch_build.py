@@ -34,24 +34,22 @@ COMPILED: Final = {
     "adapters": "blocking clock pacing",
     "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
-    "server": "begun formats server sessions statement_log steps",
+    "server": "begun formats sessions statement_log steps",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
-        "asides backend connection conversation copying extended flow frontend journal output remote "
+        "asides backend connection conversation extended flow frontend journal output remote "
         "remote_statements rows upstream"
     ),
-    "shard": "application consensus flushing log machine member peers pending proposals replica router weights",
-    "sql.catalog": "following sequences store tablelocks",
-    "sql.execute": (
-        "access constraints context deferral encoded fewrows onerow partitions point rows rowwriter target update usage"
-    ),
+    "shard": "application consensus log machine member peers pending proposals replica router weights",
+    "sql.catalog": "sequences tablelocks",
+    "sql.execute": ("access constraints context encoded fewrows onerow partitions point rows rowwriter target usage"),
     "sql.functions": "context draws",
-    "sql.remote": "catalog numbers service session transaction",
+    "sql.remote": "numbers service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",
     "storage": "mvcc newest_cache rocksdb rocksdb_snapshot rowcodec wal wal_format wal_index",
     "txn": (
-        "commit coordinator deadlock followed following garbage lease locks oracle participant replica_store "
+        "commit coordinator deadlock followed following lease locks oracle participant replica_store "
         "snapshots standby timestamps transaction waits writes"
     ),
 }
