@@ -5,6 +5,7 @@ Also what compiled builds leave out.
 
 from __future__ import annotations
 
+import gc
 import inspect
 import os
 from collections.abc import Iterator
@@ -28,6 +29,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for item in items:
             if item.get_closest_marker("interpreted"):
                 item.add_marker(pytest.mark.skip(reason="calls are bound in the compiled build"))
+
+
+def pytest_collection_finish() -> None:
+    """The collector need not look through thousands of tests and all modules again and again."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(5_000)
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:

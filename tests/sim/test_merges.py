@@ -17,6 +17,7 @@ from shardforge.shard.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.txn import merging
+from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10
 FIRST_SEED = 200
@@ -78,7 +79,7 @@ COMMANDS = "shardforge.shard.application._APPLY"
 MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[Any]]]] = {
     "commits under way go on while it is copied": (
         "append",
-        427,
+        445,
         ("split", "merge"),
         [patch.object(merging, "drained", _at_once), patch.dict(COMMANDS, {Seal: _applied})],
     ),
@@ -97,10 +98,7 @@ def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
     with ExitStack() as stack:
         for broken in patches:
             stack.enter_context(broken)
-        for seed in range(first, first + 60):
-            if simulate(seed, minutes=0.25, workload=workload, faults=faults).violations:
-                return
-    pytest.fail("60 seeds found nothing wrong")
+        assert_noticed(first, workload=workload, faults=faults)
 
 
 def test_a_replica_that_is_repaired_while_its_shard_grows_holds_what_the_others_do() -> None:

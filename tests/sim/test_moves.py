@@ -21,6 +21,7 @@ from shardforge.sim import cluster
 from shardforge.sim.run import simulate
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
+from tests.sim.seeds import assert_noticed
 
 MINUTES = 0.25
 MOVING = ("move", "split", "one-way", "partition", "weather", "crash")
@@ -121,14 +122,11 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], AbstractContextManager[Any]]] 
         patch.object(serving, "read_remote_filter", _newest_layout_only),
     ),
 }
+FIRST_SEEDS = {"commands that pass over others": 25}
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     workload, nodes, faults, broken = MUTANTS[name]
     with broken:
-        for seed in range(60):
-            report = simulate(seed, minutes=MINUTES, workload=workload, nodes=nodes, faults=faults)
-            if report.violations:
-                return
-    pytest.fail("60 seeds found nothing wrong")
+        assert_noticed(FIRST_SEEDS.get(name, 0), workload=workload, nodes=nodes, faults=faults)

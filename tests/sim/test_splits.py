@@ -20,6 +20,7 @@ from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import splitting
+from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10
 FIRST_SEED = 200
@@ -67,9 +68,11 @@ async def _drained_at_once(*_: object) -> None:
     return
 
 
-MUTANTS: dict[str, tuple[str, list[AbstractContextManager[Any]]]] = {
+# Each with the seed to begin with.
+MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
     "commits under way are torn in two": (
         "append",
+        23,
         [
             patch.object(splitting, "drained", _drained_at_once),
             patch.object(Application, "_holds", lambda *_: True),
@@ -77,6 +80,7 @@ MUTANTS: dict[str, tuple[str, list[AbstractContextManager[Any]]]] = {
     ),
     "a child from before its checkpoint": (
         "append",
+        0,
         [patch.object(MemoryFiles, "fork", _fork_what_was_flushed)],
     ),
 }
@@ -84,12 +88,9 @@ MUTANTS: dict[str, tuple[str, list[AbstractContextManager[Any]]]] = {
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_build_that_splits_wrongly_is_noticed(name: str) -> None:
-    workload, patches = MUTANTS[name]
+    workload, first, patches = MUTANTS[name]
     with ExitStack() as stack:
         for broken in patches:
             stack.enter_context(broken)
-        for seed in range(40):
-            # Slow messages: many commits are under way when a shard is cut.
-            if simulate(seed, minutes=0.25, workload=workload, faults=("split", "weather")).violations:
-                return
-    pytest.fail("40 seeds found nothing wrong")
+        # Slow messages: many commits are under way when a shard is cut.
+        assert_noticed(first, workload=workload, faults=("split", "weather"))
