@@ -1,12 +1,15 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
-# Nodes run the compiled build, in the end-to-end tests too; all other tests run the source. BUILD=plain or BUILD=compiled
+# Nodes run the compiled build, in the end-to-end tests and `faults` too; all other tests run the source. BUILD=plain or BUILD=compiled
 # chooses one for everything.
 PYTHON  ?= python3
 PLAIN   := .venv
 FAST    := .venv-compiled
 BIN     := $(PLAIN)/bin
 READY   := $(PLAIN)/.ready
-INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+PIP     := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+UV      := $(BIN)/uv pip install --quiet
+# uv takes a fifth of pip's time. It does not read pip's settings, so pip steps in where only a mirror can be reached.
+install  = $(UV) --python $(PLAIN) $(1) || $(PIP) $(1)
 LOCK    := $(BIN)/pip-compile pyproject.toml --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
   --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
@@ -15,6 +18,8 @@ TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 PYTEST  := nice $(TESTED)/bin/python -m pytest -q
 SOURCES := hatch_build.py pyproject.toml $(shell find src -type f -not -name '*.pyc')
 T       ?= tests/unit tests/property tests/golden
+# Libraries are installed without bytecode. Were it never written, each start of a node would take two seconds more.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-tpcc kill-soak failover-soak chaos-soak spread-soak sim sim-soak fuzz proto lock clean
 
@@ -30,12 +35,14 @@ setup: $(READY)  ## the virtual environment with everything pinned, and the pack
 $(PLAIN)/.runs: requirements-run.lock
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed") if sys.version_info < (3, 11) else None'
 	test -x $(BIN)/python || $(PYTHON) -m venv --clear $(PLAIN)
-	$(INSTALL) --no-compile --require-hashes -r requirements-run.lock
+	sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
+	$(PIP) --require-hashes -r $(PLAIN)/uv.lock
+	$(call install,--require-hashes -r requirements-run.lock)
 	touch $@
 
 $(READY): $(PLAIN)/.runs requirements.lock pyproject.toml
-	$(INSTALL) --no-compile --require-hashes -r requirements.lock
-	$(INSTALL) --no-deps --no-build-isolation --editable .
+	$(call install,--require-hashes -r requirements.lock)
+	$(UV) --python $(PLAIN) --no-deps --no-build-isolation --editable .
 	touch $@
 
 compiled: $(FAST)/.ready  ## the package as people install it, in an environment that shares the libraries of the other
@@ -47,14 +54,14 @@ $(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
 	$(BIN)/python -m venv --clear --without-pip $(FAST)
 	$(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' \
 	  > $$($(FAST)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/libraries.pth
-	$(BIN)/python -m pip --python $(FAST) install --quiet --disable-pip-version-check --no-deps build/wheel/*.whl
+	$(UV) --python $(FAST) --no-deps build/wheel/*.whl
 	touch $(FAST)/.ready
 
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
 
-test: check $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores
-	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes e2e unit reshaping faults
+test: lint layers  ## everything that must hold before a commit lands, on two cores: the longest parts first
+	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes unit e2e reshaping faults types
 
 check: lint types layers
 
@@ -71,10 +78,10 @@ layers: $(READY)
 unit: $(READY) $(TESTED)/.ready  ## T=path runs a part
 	$(PYTEST) -m "not e2e$(if $(QUICK), and not slow)" $(T)
 
-faults: $(READY) $(TESTED)/.ready  ## simulated clusters under every fault
-	$(PYTEST) tests/sim/test_simulation.py
+faults: $(READY) $(RUNS)/.ready  ## simulated clusters of the compiled build under every fault
+	nice $(RUNS)/bin/python -m pytest -q tests/sim/test_simulation.py
 
-reshaping: $(READY) $(TESTED)/.ready  ## simulated clusters whose members and shards change all the time
+reshaping: $(READY) $(TESTED)/.ready  ## simulated clusters whose members and shards change all the time, and broken builds
 	$(PYTEST) tests/sim --ignore tests/sim/test_simulation.py
 
 e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
