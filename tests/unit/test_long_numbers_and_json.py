@@ -85,15 +85,17 @@ def document(draw, depth=0):
         return draw.choice([None, True, False, 0, -12, 1.5e-30, 123456789012345678901234567890])
     if kind < 4:
         return "".join(draw.choices('ab"\\\nä😀 ,]u', k=draw.randrange(30)))
-    members = [document(draw, depth + 1) for _ in range(draw.randrange(5))]
+    members = [document(draw, depth + 1) for _ in range(draw.randrange(7))]
     return members if kind == 4 else {f"name {n}" * n: member for n, member in enumerate(members)}
 
 
-def test_windows_read_and_refuse_what_one_call_does(monkeypatch):
-    monkeypatch.setattr(json_windows, "WINDOW", 16)
+@pytest.mark.parametrize("window", [16, 70])
+def test_windows_read_and_refuse_what_one_call_does(window, monkeypatch):
+    monkeypatch.setattr(json_windows, "AT_ONCE", 0)
+    monkeypatch.setattr(json_windows, "WINDOW", window)
     monkeypatch.setattr(json_windows, "_UNTRIED", 3)
     decoder, draw = json.JSONDecoder(), random.Random(2)
-    for _ in range(4_000):
+    for _ in range(3_000):
         text = json.dumps(document(draw), indent=draw.choice([None, 1]), ensure_ascii=draw.random() < 0.5)
         if draw.random() < 0.5:
             at = draw.randrange(len(text))

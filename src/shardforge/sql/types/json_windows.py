@@ -15,11 +15,13 @@ from shardforge import copies
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.turns import breathe
 
-WINDOW: Final = 1 << 14
-"""Characters that are read in a millisecond or two, whatever they are."""
+AT_ONCE: Final = 1 << 15
+"""A text up to this length needs no windows."""
+WINDOW: Final = 1 << 12
+"""Characters that are read within a millisecond, whatever they are."""
 _MARGIN: Final = 3
 """A number that ends so near the end of a window may go on behind it: `1e+`."""
-_UNTRIED: Final = 256
+_UNTRIED: Final = 64
 """Brackets so soon after those of a value that was too long are not tried: each try would read a whole window."""
 
 SPACE: Final = re.compile(r"[ \t\n\r]*+")
@@ -36,12 +38,12 @@ Reader = Callable[[int], tuple[Any, int]]
 
 def reader(decoder: JSONDecoder, text: str) -> Reader:
     """What reads values of a text as `decoder` does."""
-    return partial(decoder.raw_decode, text) if len(text) <= WINDOW else _Windows(decoder, text).value
+    return partial(decoder.raw_decode, text) if len(text) <= AT_ONCE else _Windows(decoder, text).value
 
 
 def decoded(decoder: JSONDecoder, text: str) -> Any:
     """`decoder.decode(text)`."""
-    if len(text) <= WINDOW:
+    if len(text) <= AT_ONCE:
         return decoder.decode(text)
     value, end = _Windows(decoder, text).value(copies.run_end(SPACE, text, 0))
     if copies.run_end(SPACE, text, end) < len(text):
@@ -52,6 +54,8 @@ def decoded(decoder: JSONDecoder, text: str) -> Any:
 class _Windows:
     def __init__(self, decoder: JSONDecoder, text: str) -> None:
         self._decoder = decoder
+        hook: Any = decoder.object_pairs_hook
+        self._of_pairs = hook or dict
         self._text = text
         self._start = 0
         self._window = ""
@@ -70,6 +74,7 @@ class _Windows:
         if last is None:
             return self._string(at + 1) if first == '"' else self._number(at)
         members: list[Any] = []
+        singly_until = 0
         at = copies.run_end(SPACE, text, at + 1)
         while members or not text.startswith(last, at):
             breathe()
@@ -80,12 +85,49 @@ class _Windows:
                 at = self._behind(":", copies.run_end(SPACE, text, at))
             member, at = self.value(at)
             members.append(member if name is None else (name, member))
+            ending = text[at - 1] + "," if text[at - 1] in '"]}' else ","
             at = copies.run_end(SPACE, text, at)
             if text.startswith(last, at):
                 break
             at = self._behind(",", at)
-        of_pairs: Any = self._decoder.object_pairs_hook
-        return members if last == "]" else (of_pairs or dict)(members), at + 1
+            while at >= singly_until:
+                some, comma = self._members(at, first, last, ending)
+                members += some
+                at, singly_until = (self._behind(",", comma), 0) if some else (at, at + WINDOW)
+        return members if last == "]" else self._of_pairs(members), at + 1
+
+    def _members(self, at: int, first: str, last: str, ending: str) -> tuple[list[Any], int]:
+        """The next members by one call, and the place of the comma behind them; none if that place is guessed wrong.
+
+        `ending`: how the member before them ended, with its comma.
+        """
+        breathe()
+        window = self._text[at : at + WINDOW]
+        comma = window.rfind(ending) + len(ending) - 1
+        if comma < len(ending):
+            return [], at
+        pairs: list[list[Any]] = []
+        decoder = self._decoder if first == "[" else self._noting(pairs)
+        try:
+            some = decoder.decode(first + window[:comma] + last)
+        except ValueError:
+            return [], at
+        return some if first == "[" else pairs[-1], at + comma
+
+    def _noting(self, pairs: list[list[Any]]) -> JSONDecoder:
+        """The decoder, which also notes the pairs of each object. The outermost one comes last."""
+        decoder = self._decoder
+
+        def note(found: list[Any]) -> Any:
+            pairs.append(found)
+            return self._of_pairs(found)
+
+        return JSONDecoder(
+            object_pairs_hook=note,
+            parse_float=decoder.parse_float,
+            parse_int=decoder.parse_int,
+            parse_constant=decoder.parse_constant,
+        )
 
     def _behind(self, mark: str, at: int) -> int:
         """The place behind a mark that must stand there, and its white space."""
