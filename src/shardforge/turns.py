@@ -15,7 +15,7 @@ does nothing, and `Run.breathe` yields by counting rows, so that a run can be re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -128,7 +128,21 @@ def waits(awaited: Any) -> bool:
 
 def each(rows: Sequence[T]) -> Iterable[T]:
     """The rows, with a breath now and then, for what takes them one by one: `tuple(each(rows))`."""
-    return rows if len(rows) <= ROWS else chain.from_iterable(_parts(rows))
+    return rows if len(rows) <= ROWS else _Each(rows)
+
+
+class _Each:
+    """Has a length, so that a tuple gets its size at once. One that grows is young again and again, and the garbage
+    collector looks through all of it each time."""
+
+    def __init__(self, rows: Sequence[Any]) -> None:
+        self._rows = rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[Any]:
+        return chain.from_iterable(_parts(self._rows))
 
 
 def bury(rows: list[Any]) -> None:

@@ -438,7 +438,7 @@ def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
         for part in parts(elements):
             packed = [null if item is None else to_packed(item) if to_packed else item for item in part]
             pieces.append(b"".join(packed) if code.endswith("s") else struct.pack(f"<{len(packed)}{code}", *packed))
-        return b"".join(pieces)
+        return copies.joined(pieces)
 
     def decode(data: bytes, at: int, count: int, nulls: int) -> tuple[Any, ...]:
         items: tuple[Any, ...]

@@ -424,7 +424,7 @@ async def _stored_rows(coordinator: Coordinator, space: IndexSpace, at: Timestam
         async with aclosing(transaction.scan_spans(space.whole())) as chunks:
             async for chunk in chunks:
                 yield [value for key, value in chunk if owns is None or owns(key)]
-                await asyncio.sleep(0)  # others have their turns
+                await asyncio.sleep(0.001)  # a commit is a chain of turns: after only one, each would wait for a chunk
     finally:
         await transaction.rollback()
 

@@ -270,7 +270,9 @@ def _plain_items(text: str, element: Input) -> list[Any] | None:
 def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     """Reads the text form, each element with `element`."""
     if delimiter == "," and (plain := _plain_items(text, element)) is not None:
-        return Array(tuple(each(plain)))
+        array = Array(tuple(each(plain)))
+        bury(plain)
+        return array
     bounds, at = _read_bounds(text)
     reader = _Reader(text, at, delimiter)
     reader.level(0)

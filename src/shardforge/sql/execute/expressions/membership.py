@@ -18,7 +18,7 @@ from shardforge.sql.execute.expressions.core import Function, Layout, compile_ex
 from shardforge.sql.functions.registry import Implementation
 from shardforge.sql.types.registry import is_array, sort_key, type_by_oid
 from shardforge.sql.types.values import Array, keys_of
-from shardforge.turns import parts
+from shardforge.turns import each, parts
 
 Key = Callable[[Any], Any] | None
 FEW = 8
@@ -41,7 +41,7 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
                 return _member(left, constants, key, use_or=expression.use_or)
             return _any_of(found, left, lambda row, ctx: constants, expression)
         functions = [compile_expression(element, layout) for element in elements]
-        if by_set and all(map(_is_given, elements)):
+        if by_set and all(map(_is_given, each(elements))):
             return _given_member(left, functions, key, use_or=expression.use_or)
         return _any_of(found, left, lambda row, ctx: [f(row, ctx) for f in functions], expression)
     whole = compile_expression(array, layout)
