@@ -41,8 +41,8 @@ COMPILED: Final = {
         "remote_statements rows upstream"
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
-    "sql.catalog": "sequences tablelocks",
-    "sql.execute": ("access constraints context encoded fewrows onerow partitions point rows rowwriter target usage"),
+    "sql.catalog": "tablelocks",
+    "sql.execute": ("access constraints context encoded fewrows onerow point rows rowwriter usage"),
     "sql.functions": "context draws",
     "sql.remote": "numbers service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
