@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import random
 from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
+from shardforge.sql.types import hstore, jsonpath, ranges, textsearch, tokens
+from shardforge.sql.types import ltree as ltree_type
 from shardforge.sql.types import registry as types
-from shardforge.sql.types import tokens
 from shardforge.sql.types.values import Array, Jsonb
 from tests.breaths import Counting
 from tests.golden.calls import Settings, context
@@ -106,6 +109,30 @@ def test_one_long_token_is_read_on_a_thread(name, text, expected, pacer, monkeyp
     type_, settings = types.type_named(name) or types.extension_type(name), context(Settings()).settings
     assert types.output_function(type_.oid, settings)(types.input_function(type_.oid, settings)(text)) == expected
     assert pacer.threads
+
+
+@pytest.mark.parametrize("module", [hstore, jsonpath, ltree_type, ranges, textsearch])
+def test_tokens_of_a_long_text_are_those_of_a_short_one(module, monkeypatch):
+    draw = random.Random(3)
+    texts = ["".join(draw.choices("a1äE \"'\\$.,:#@*=>[)(&<-/", k=draw.randrange(9))) for _ in range(1_500)]
+    patterns = [found for found in vars(module).values() if isinstance(found, tokens.TokenPattern)]
+
+    def read():
+        matches = [token.match(text) for token in patterns for text in texts]
+        return [found and (found.span(), found.groups(), found.lastgroup) for found in matches]
+
+    short = read()
+    monkeypatch.setattr(copies, "SMALL", -1)
+    assert any(short)
+    assert read() == short
+
+
+@pytest.mark.parametrize("name", ["lquery", "ltxtquery", "query_int", "macaddr", "macaddr8", "money"])
+def test_what_is_read_at_once_has_a_limit(name):
+    type_ = types.type_named(name) or types.extension_type(name)
+    with pytest.raises(QueryError) as error:
+        types.input_function(type_.oid, context(Settings()).settings)("1" * 70_000)
+    assert error.value.sqlstate == "54000"
 
 
 def test_the_likeness_of_long_texts(pacer: Counting) -> None:

@@ -7,17 +7,16 @@ import re
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
+from shardforge.sql.types.tokens import check_short
 
 CENTS = range(-(1 << 63), 1 << 63)
 """Amounts that there are."""
-_LENGTH_MAX = 100_000
 _AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)")
 
 
 def parse_money(text: str) -> int:
     """cash_in: a sign or brackets, a dollar sign and commas may stand about the digits; half a cent is rounded up."""
-    if len(text) > _LENGTH_MAX:
-        raise QueryError(f"an amount of money has at most {_LENGTH_MAX} characters", "54000")
+    check_short(text, "an amount of money")
     found = _AMOUNT.fullmatch(text)
     if found is None:
         raise invalid_input("money", text)

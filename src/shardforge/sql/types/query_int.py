@@ -15,6 +15,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, plain
 from shardforge.sql.types.ltree import shown, text_query
 from shardforge.sql.types.strings import same
+from shardforge.sql.types.tokens import check_short
 
 _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(-?(?:0|[1-9][0-9]{0,9}))())")
 _NUMBER: Final = re.compile(r"-?[0-9]+")
@@ -23,6 +24,7 @@ _NUMBER: Final = re.compile(r"-?[0-9]+")
 @lru_cache(maxsize=256)
 def query_tree(text: str) -> tuple[Any, ...]:
     """The tree of `ltree.text_query`. Raises: 42601."""
+    check_short(text, "the query")
     try:
         tree = text_query(text, _TOKEN)
     except QueryError:

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any, Final
 
+import regex
+
 from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.turns import breathe, on_thread
@@ -32,8 +34,6 @@ class TokenPattern:
 
     @cached_property
     def _patient(self) -> Any:
-        import regex  # takes 20 ms, and few nodes ever see such a text
-
         return regex.compile(self._pattern.pattern, self._pattern.flags & (re.DOTALL | re.VERBOSE | re.IGNORECASE))
 
     def match(self, text: str, at: int = 0) -> re.Match[str] | None:
