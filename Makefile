@@ -9,7 +9,7 @@ READY   := $(PLAIN)/.ready
 PIP     := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV      := $(BIN)/uv pip install --quiet
 # uv takes a fifth of pip's time. It does not read pip's settings, so pip steps in where only a mirror can be reached.
-install  = $(UV) --python $(PLAIN) $(1) || $(PIP) $(1)
+install  = $(UV) --python $(PLAIN) $(2) --require-hashes -r $(1) || $(PIP) --require-hashes -r $(1)
 LOCK    := $(BIN)/pip-compile pyproject.toml --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
   --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
@@ -18,7 +18,7 @@ TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 PYTEST  := nice $(TESTED)/bin/python -m pytest -q
 SOURCES := hatch_build.py pyproject.toml $(shell find src -type f -not -name '*.pyc')
 T       ?= tests/unit tests/property tests/golden
-# Libraries are installed without bytecode. Were it never written, each start of a node would take two seconds more.
+# Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-tpcc kill-soak failover-soak chaos-soak spread-soak sim sim-soak fuzz proto lock clean
@@ -31,17 +31,17 @@ cluster: $(RUNS)/.ready  ## three nodes on this machine with sample data, until 
 
 setup: $(READY)  ## the virtual environment with everything pinned, and the package as its source stands
 
-# What a node and its build need, which takes half as long to install as all that the tests need.
+# What a node and its build need. The tests need twice as much.
 $(PLAIN)/.runs: requirements-run.lock
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed") if sys.version_info < (3, 11) else None'
 	test -x $(BIN)/python || $(PYTHON) -m venv --clear $(PLAIN)
 	sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
 	$(PIP) --require-hashes -r $(PLAIN)/uv.lock
-	$(call install,--require-hashes -r requirements-run.lock)
+	$(call install,requirements-run.lock,--compile-bytecode)  # or a late import would keep the event loop
 	touch $@
 
 $(READY): $(PLAIN)/.runs requirements.lock pyproject.toml
-	$(call install,--require-hashes -r requirements.lock)
+	$(call install,requirements.lock)
 	$(UV) --python $(PLAIN) --no-deps --no-build-isolation --editable .
 	touch $@
 
@@ -54,7 +54,7 @@ $(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
 	$(BIN)/python -m venv --clear --without-pip $(FAST)
 	$(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' \
 	  > $$($(FAST)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/libraries.pth
-	$(UV) --python $(FAST) --no-deps build/wheel/*.whl
+	$(UV) --python $(FAST) --compile-bytecode --no-deps build/wheel/*.whl
 	touch $(FAST)/.ready
 
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
