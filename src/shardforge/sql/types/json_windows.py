@@ -26,7 +26,7 @@ _UNTRIED: Final = 64
 
 SPACE: Final = re.compile(r"[ \t\n\r]*+")
 _IN_STRING: Final = re.compile(
-    r'(?:[^"\\]++|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....(?=.{6}|.{0,5}")|\\[^u])*+', re.DOTALL
+    r'(?>(?:[^"\\]++|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....(?=.{6}|.{0,5}")|\\[^u])*)', re.DOTALL
 )
 """Ends neither amid an escape nor between the halves of a surrogate pair."""
 _IN_NUMBER: Final = re.compile(r"[-+0-9.eE]*+")

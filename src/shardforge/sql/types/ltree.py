@@ -21,7 +21,7 @@ from shardforge.sql.types.tokens import TokenPattern, check_short
 from shardforge.turns import breathe
 
 LABELS_MAX: Final = 65535
-_PATH: Final = TokenPattern(r"\w++(?:\.\w++)*+")
+_PATH: Final = TokenPattern(r"\w++(?:\.\w++)*")  # with `*+`, Python before 3.11.5 takes a last dot too
 _LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{(\d*)(,?)(\d*)\})?")
 _LABEL: Final = r"[^.]+\."
 _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
