@@ -96,3 +96,18 @@ def test_tokens_cover_the_text() -> None:
         at = max(at, token.end)
     assert at == len(text)
     assert [token.text for token in tokens(text)][:5] == ["<!-- a -->", " ", "b", "<!", "-"]
+
+
+@pytest.mark.parametrize(
+    "expected",
+    [
+        ["see", " ", "/usr/bin", "."],
+        ["1.2.3", ". ", "x"],
+        ["ab.cd", ":", "x"],
+        ["1", "-.", "bc"],
+        ["a@b.org", "."],
+    ],
+    ids="".join,
+)
+def test_a_token_does_not_take_the_mark_behind_it(expected):
+    assert [token.text for token in tokens("".join(expected))] == expected

@@ -58,6 +58,7 @@ def _pattern(*, hidden: bool, comments: bool) -> re.Pattern[str]:
 
 
 def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
+    # A group that can fail halfway is atomic, not possessive: Python before 3.11.5 would keep what that half has read.
     signs = _characters("No")  # such as a raised 2: no part of a word
     marks = f"[{_characters('Mn', 'Mc', 'Me')}]"
     letter, alnum = rf"[^\W0-9_{signs}]", rf"[^\W_{signs}]"
@@ -65,19 +66,19 @@ def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
     word = rf"[0-9]*+{letter}{rest}"
     mixed = rf"(?:[0-9]++{letter}|{letter}(?:{letter}|{marks})*+[0-9]){rest}"
 
-    label = "[A-Za-z0-9]++(?:[_-][A-Za-z0-9]++)*+"
-    host = rf"(?:{label}\.)+[A-Za-z]{{2,}}+(?![A-Za-z0-9])(?::[0-9]++)?+"
+    label = "[A-Za-z0-9]++(?>(?:[_-][A-Za-z0-9]++)*)"
+    host = rf"(?:{label}\.)+[A-Za-z]{{2,}}+(?![A-Za-z0-9])(?>(?::[0-9]++)?)"
     resource = r"""/[!#-;=?-\[\]_a-z~]++"""
 
     # A path goes on behind a slash or a dot only if a name follows.
     name = "[A-Za-z0-9_]"
     upwards = r"(?:(?:\.\.?|~)/)*"
     below = rf"/{upwards}[.~]?(?={name})"
-    names = rf"(?:[A-Za-z0-9_-]++|\.(?={name})|{below})*+"
+    names = rf"(?>(?:[A-Za-z0-9_-]++|\.(?={name})|{below})*)"
     end = rf"/{upwards}\.\.(?=[\s/]|\Z)"
     first = rf"(?:[A-Za-z]++|{mixed})"
 
-    inside = r"""(?:[A-Za-z0-9=_#/:.&?%~\s-]|'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+")*+>"""
+    inside = r"""(?>(?:[A-Za-z0-9=_#/:.&?%~\s-]|'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+")*)>"""
     tag = rf"<(?:/?[A-Za-z]|[:_])(?:{alnum}|[:_.-])*+(?:/?>|\s{inside})|<(?:!D|!d|\?x){inside}"
     markup = [rf"(?P<tag>{tag})", *(["(?P<comment><!--)"] if comments else [])]
     blank = rf"(?:[^\w<+&/-]|[_{signs}])*+"
@@ -94,19 +95,19 @@ def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
         rf"(?P<entity>&(?:\#[xX][0-9a-fA-F]++|\#[0-9]++|[A-Za-z:_](?:{alnum}|[:_.-])*+);)",
         "(?P<protocol>[A-Za-z]++://)",
         r"(?P<sfloat>[0-9]++[eE][+-]?[0-9]++)",
-        rf"(?P<email>(?:(?![0-9]++@){label}(?:\.{label})*+|{mixed})@{host})",
+        rf"(?P<email>(?:(?![0-9]++@){label}(?>(?:\.{label})*)|{mixed})@{host})",
         rf"(?P<url>(?P<url_host>{host})(?P<url_path>{resource}))",
         rf"(?P<host>{host})",
         r"(?P<real>[0-9]++\.[0-9]++[eE][+-]?[0-9]++)",
-        r"(?P<version>[0-9]++\.[0-9]++(?:\.[0-9]++)++)",
+        r"(?P<version>[0-9]++\.[0-9]++(?>(?:\.[0-9]++)+))",
         r"(?P<float>[0-9]++\.[0-9]++)",
-        rf"(?P<file>(?:{first}\.(?={name})|~(?={name})|(?:{first}|[0-9]++|~|\.\.?)?{below}){names}(?:{end})?+"
+        rf"(?P<file>(?:{first}\.(?={name})|~(?={name})|(?:{first}|[0-9]++|~|\.\.?)?{below}){names}(?>(?:{end})?)"
         rf"|(?:{first}|[0-9]++|~|\.\.?)?{end}|\.\.(?=[\s/]|\Z))",
-        rf"(?P<hyphenated>{word}(?:-{word})++)(?P<dash>-(?={alnum}|{marks}))?+",
+        rf"(?P<hyphenated>{word}(?>(?:-{word})+))(?>(?P<dash>-(?={alnum}|{marks}))?)",
         rf"(?P<word>{word})",
         "(?P<uint>[0-9]++)",
         r"(?P<sign>[+-](?=[0-9]++\.[0-9]++\.[0-9]))",
-        r"(?P<signed_real>[+-][0-9]++(?:\.[0-9]++)?+[eE][+-]?[0-9]++)",
+        r"(?P<signed_real>[+-][0-9]++(?>(?:\.[0-9]++)?)[eE][+-]?[0-9]++)",
         r"(?P<signed_float>[+-][0-9]++\.[0-9]++)",
         "(?P<int>[+-][0-9]++)",
         rf"(?P<blank>[\s\S]{blank})",
