@@ -172,3 +172,15 @@ class RowRules:
             table=table.name,
             constraint=name,
         )
+
+
+class PartitionRules(RowRules):
+    """The rules of a partitioned table: the partition that a row belongs to completes it."""
+
+    def __init__(self, change: TableChange, writer: RowWriter, by_partition: Callable[[Row, Any], Row]) -> None:
+        super().__init__(change, writer)
+        self._by_partition = by_partition
+
+    def completed(self, row: Row, ctx: Any) -> Row:
+        """The row as its partition completes it."""
+        return self._by_partition(row, ctx)

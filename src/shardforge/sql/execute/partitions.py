@@ -17,7 +17,7 @@ from shardforge.sql.bind.families import is_whole
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
-from shardforge.sql.execute.constraints import RowRules, shown_row
+from shardforge.sql.execute.constraints import PartitionRules, shown_row
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.partition_triggers import PartitionTriggers
@@ -95,19 +95,6 @@ class Partition:
         return made
 
 
-class _Rules(RowRules):
-    """The rules of the partition that a row belongs to."""
-
-    def __init__(self, target: PartitionedTarget) -> None:
-        super().__init__(target.change, target.writer)
-        self._target = target
-
-    def completed(self, row: Row, ctx: Any) -> Row:
-        """The row as its partition completes it. Raises: 23514 for one that belongs nowhere."""
-        partition = self._target.of_row(row, ctx)
-        return partition.up(partition.target.rules.completed(partition.down(row), ctx))
-
-
 class PartitionedTarget(Target):
     """A partitioned table whose rows are changed."""
 
@@ -118,10 +105,15 @@ class PartitionedTarget(Target):
         by_number = {ColumnId(attnum): offset for attnum, offset in self.writer.position.items()}
         self._key = [compile_expression(value, by_number) for value in self._parts.key]
         self._known: dict[int, Partition] = {}
-        self.rules = _Rules(self)
+        self.rules = PartitionRules(change, self.writer, self._completed)
         self.keys.any = True  # those of the partitions
         fires = change.table.triggers or any(part.table.triggers for part in _below(change))
         self.triggers = PartitionTriggers(self, change.schema) if fires else None
+
+    def _completed(self, row: Row, ctx: Any) -> Row:
+        """The row as its partition completes it. Raises: 23514 for one that belongs nowhere."""
+        partition = self.of_row(row, ctx)
+        return partition.up(partition.target.rules.completed(partition.down(row), ctx))
 
     def of_row(self, row: Row, ctx: Any) -> Partition:
         """The partition that a row belongs to. Raises: 23514."""
