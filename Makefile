@@ -60,7 +60,7 @@ $(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
 
-test: lint layers  ## everything that must hold before a commit lands, on two cores: the longest parts first
+test: lint layers $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores: the longest parts first
 	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes unit e2e reshaping faults types
 
 check: lint types layers
