@@ -15,6 +15,8 @@ does nothing, and `Run.breathe` yields by counting rows, so that a run can be re
 
 from __future__ import annotations
 
+import ctypes
+import gc
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, TypeVar
@@ -23,6 +25,8 @@ T = TypeVar("T")
 
 ROWS = 64
 """After so many rows a loop over rows breathes: seldom enough to cost nothing, often enough for slow expressions."""
+WIDE_ROW = 64
+"""After each row of more values, a loop that goes over them all breathes."""
 
 
 class Pacer:
@@ -143,6 +147,12 @@ class _Each:
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(_parts(self._rows))
+
+
+def hide(values: Sequence[Any]) -> None:
+    """Keep a long list or tuple that is in no cycle from the garbage collector, which looks through it in one turn."""
+    if gc.is_tracked(values):
+        ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(values))
 
 
 def bury(rows: list[Any]) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from decimal import Decimal
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from shardforge import turns
-from shardforge.server.pgwire import backend
+from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of
@@ -19,8 +20,22 @@ from shardforge.sql.types import oids
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteBuffer, WriteMemory
 from tests.breaths import Counting
+from tests.inprocess import running_node
+from tests.wire import TRUSTING, Wire, query
 
 COUNT = 5000
+
+
+async def test_wide_rows_on_their_way_to_a_client_that_reads_fast(pacer: Counting) -> None:
+    wide = ", ".join(["g"] * 1000)
+    async with running_node(TRUSTING) as node, await Wire.connect(node) as client:
+        breaths = []
+        for outputs in ("count(*)", "*"):
+            with patch.object(output, "breathe", wraps=turns.breathe) as breathed:
+                await client.ask(query(f"SELECT {outputs} FROM (SELECT {wide} FROM generate_series(1, 60) g) x"))
+            breaths.append(breathed.call_count)
+    assert breaths[0] == 0
+    assert breaths[1] >= 60 * 1000 // backend.CELLS_AT_ONCE
 
 
 def test_a_portion_of_a_scan(pacer: Counting) -> None:

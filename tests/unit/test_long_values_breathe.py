@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from contextlib import nullcontext, suppress
 from typing import Any
@@ -10,6 +11,7 @@ import pytest
 
 from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.server import formats
 from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
@@ -133,6 +135,16 @@ def test_what_is_read_at_once_has_a_limit(name):
     with pytest.raises(QueryError) as error:
         types.input_function(type_.oid, context(Settings()).settings)("1" * 70_000)
     assert error.value.sqlstate == "54000"
+
+
+def test_the_garbage_collector_does_not_look_through_a_long_array():
+    assert gc.is_tracked(Array(([],) * 10).elements)
+    assert not gc.is_tracked(Array(([],) * 200_000).elements)
+
+
+def test_many_short_parameters(pacer):
+    assert formats.decoded([b"1"] * PARTS, [int] * PARTS) == [1] * PARTS
+    assert pacer.breaths >= EACH
 
 
 def test_the_likeness_of_long_texts(pacer: Counting) -> None:

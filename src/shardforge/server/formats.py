@@ -119,7 +119,7 @@ def decoded(values: Sequence[bytes | None], decoders: Sequence[Decoder]) -> list
     try:
         for place, raw in enumerate(values):
             found.append(None if raw is None else decoders[place](raw))
-            if raw is not None and len(raw) > LARGE_BYTES:
+            if (raw is not None and len(raw) > LARGE_BYTES) or place & 255 == 255:
                 breathe()
     except (ValueError, IndexError, ArithmeticError) as error:
         raise QueryError(f"incorrect binary data format in bind parameter {len(found) + 1}", "22P03") from error

@@ -20,6 +20,7 @@ from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.types.encodings import UTF8
+from shardforge.turns import breathe
 
 if TYPE_CHECKING:
     from shardforge.telemetry import Telemetry
@@ -218,6 +219,8 @@ class Output:
         shape = self._shapes.of(columns, formats)
         at_once = max(1, backend.CELLS_AT_ONCE // max(1, len(columns)))
         for start in range(0, len(rows), at_once):
+            if start:
+                breathe()  # a client that reads fast never makes this wait
             self.add_rows(rows[start : start + at_once], shape)
             if self._size > WRITE_BYTES:
                 await self.drained()

@@ -22,6 +22,7 @@ from shardforge.sql.functions.tablefunc import table_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
+from shardforge.turns import WIDE_ROW, breathe
 
 SetFunction = Callable[[Any, Any], Iterable[Any]]
 
@@ -70,6 +71,8 @@ class FunctionScan(Operator):
         while items := list(islice(joined, size)):
             rows: list[Row] = []
             for item in items:
+                if number and len(item) > WIDE_ROW:
+                    breathe()
                 number += 1
                 values: list[Any] = []
                 for value, width in zip(item, self._widths, strict=True):

@@ -18,6 +18,7 @@ from shardforge.sql.execute.foreign_keys import ForeignKeys
 from shardforge.sql.execute.rowwriter import Entry, IndexWriter, RowWriter
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, triggers_of
 from shardforge.sql.plan.nodes import TableChange
+from shardforge.turns import WIDE_ROW, breathe
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
@@ -64,6 +65,8 @@ class Target:
         new: set[bytes] = set()
         encode, put = writer.encode, run.put
         for offset, (row, key, found) in enumerate(zip(rows, keys, entries, strict=True)):
+            if offset and len(row) > WIDE_ROW:
+                breathe()
             if not numbered:
                 if taken.get(key) is not None or key in new:
                     run.failed = offset

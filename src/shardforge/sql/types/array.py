@@ -30,7 +30,7 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, bury, each, parts
+from shardforge.turns import breathe, bury, each, hide, parts
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
@@ -256,6 +256,8 @@ def _plain_items(text: str, element: Input) -> list[Any] | None:
     if not text.startswith("{") or not text.endswith("}") or last == start:
         return None
     items: list[Any] = []
+    if last > _READ_AT_ONCE:
+        hide(items)
     while start <= last:
         end = text.find(",", start + _READ_AT_ONCE, last)
         end = last if end < 0 else end

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.copies import STRETCH
 from shardforge.storage import valuecodec
-from shardforge.turns import ROWS, breathe, bury_tree, each
+from shardforge.turns import ROWS, breathe, bury_tree, each, hide
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 
@@ -73,6 +73,10 @@ def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descendin
     return merge(*runs, key=key, reverse=descending)
 
 
+_LONG_ARRAY = 100_000
+"""The garbage collector takes two milliseconds for so many elements."""
+
+
 class Array:
     """An SQL array: elements row-major, one length and one lower bound per dimension (none when empty)."""
 
@@ -85,6 +89,8 @@ class Array:
         lower: tuple[int, ...] | None = None,
     ) -> None:
         self.elements = elements
+        if len(elements) > _LONG_ARRAY:
+            hide(elements)
         if dims is None:
             dims = (len(elements),) if elements else ()
         self.dims = dims
