@@ -41,10 +41,10 @@ COMPILED: Final = {
         "remote_statements rows upstream"
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
-    "sql.catalog": "tablelocks",
+    "sql.catalog": "following store tablelocks",
     "sql.execute": ("access constraints context encoded fewrows onerow point rows rowwriter usage"),
     "sql.functions": "context draws",
-    "sql.remote": "numbers service session transaction",
+    "sql.remote": "catalog numbers service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",
     "storage": "mvcc newest_cache rocksdb rocksdb_snapshot rowcodec wal wal_format wal_index",
