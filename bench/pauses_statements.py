@@ -156,7 +156,7 @@ STATEMENTS = [
     Long("recursive query, 100,000 steps", sql("WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 100000) SELECT count(*) FROM r")),
     Long("factorial(20,000)", sql("SELECT length(factorial(20000)::text)")),
     Long("power of numerics", sql("SELECT length((1.0000001::numeric(20,10) ^ 12345678.5)::text), length((10::numeric ^ 100000 * 3.7 ^ 9999)::text)")),
-    Long("exp and ln with 1,000 digits", sql("SELECT length(exp(ln(2::numeric(1100,1000)))::text)")),
+    Long("exp and ln with 1,000 digits", sql("SELECT length(exp(ln(2::numeric(1000,999)))::text)")),
     Long("jsonb of 10 MB", sql("SELECT length((SELECT jsonb_agg(jsonb_build_object('id', g, 'name', 'row ' || g)) FROM generate_series(1, 250000) g)::text)")),
     Long("array_agg, sorted, unnested, 300,000", sql("SELECT count(DISTINCT x) FROM unnest((SELECT array_agg(g ORDER BY g DESC) FROM generate_series(1, 300000) g)) x")),
     Long("to_char of 100,000 dates", sql("SELECT count(to_char('2024-01-01'::timestamp + g * interval '1 hour', 'Day, DD Month YYYY HH24:MI:SS')) FROM generate_series(1, 100000) g")),
