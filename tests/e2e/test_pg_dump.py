@@ -151,3 +151,10 @@ def test_an_extension_brings_what_belongs_to_it(server: ServerProcess) -> None:
     program("psql", server.port, "-X", "extended", given="CREATE EXTENSION citext; CREATE EXTENSION hstore;")
     made = re.findall(r"(?m)^CREATE .*", program("pg_dump", server.port, "extended"))
     assert made == [f"CREATE EXTENSION IF NOT EXISTS {name} WITH SCHEMA public;" for name in ("citext", "hstore")]
+
+
+def test_the_settings_at_the_head_of_older_and_newer_dumps(server: ServerProcess) -> None:
+    with psycopg.connect(server.dsn, autocommit=True) as connection:
+        connection.execute("SET default_with_oids = false; SET transaction_timeout = 0")
+        with pytest.raises(psycopg.errors.FeatureNotSupported):
+            connection.execute("SET transaction_timeout = '1s'")

@@ -98,6 +98,13 @@ def _with_oids(value: str) -> str:
     return "off"
 
 
+def _no_timeout(value: str) -> str:
+    """Dumps of PostgreSQL 17 and newer turn it off."""
+    if _milliseconds(value) != "0":
+        raise unsupported("a transaction_timeout other than 0")
+    return "0"
+
+
 def _integer(low: int, high: int) -> Callable[[str], str]:
     def normalize(value: str) -> str:
         number = int(value)
@@ -282,6 +289,7 @@ _TABLE = [
     Parameter("transaction_deferrable", "off", _boolean),
     Parameter("transaction_isolation", "read committed", _ISOLATION),
     Parameter("transaction_read_only", "off", _boolean),
+    Parameter("transaction_timeout", "0", _no_timeout),
     Parameter("transform_null_equals", "off", _only_off),
     Parameter("wal_level", "replica", _any, read_only=True),
     Parameter("work_mem", "4MB", _any),
