@@ -1,6 +1,6 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
-# Nodes run the compiled build, in the end-to-end tests and `faults` too; all other tests run the source. BUILD=plain or BUILD=compiled
-# chooses one for everything.
+# Nodes run the compiled build, in the end-to-end tests and `faults` too; all other tests run the source.
+# BUILD=plain or BUILD=compiled chooses one for everything.
 PYTHON  ?= python3
 PLAIN   := .venv
 FAST    := .venv-compiled

@@ -42,7 +42,7 @@ COMPILED: Final = {
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
     "sql.catalog": "following store tablelocks",
-    "sql.execute": ("access constraints context encoded fewrows onerow point rows rowwriter usage"),
+    "sql.execute": "access constraints context encoded fewrows onerow point rows rowwriter usage",
     "sql.functions": "context draws",
     "sql.remote": "catalog numbers service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
