@@ -7,9 +7,10 @@ import re
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
+from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_table_expression
 from shardforge.sql.bind.tree import BoolOp, Const, LengthCoercion
 from shardforge.sql.execute.expressions import compile_expression
@@ -154,12 +155,16 @@ def grouped(value: Any) -> Any:
         parts = [p.args if isinstance(p, BoolOp) and p.op == made.op != "not" else (p,) for p in made.args]
         return BoolOp(made.op, tuple(part for inner in parts for part in inner))
     if isinstance(made, LengthCoercion) and isinstance(made.arg, Const):  # a literal with its length is one constant
-        return Const(compile_expression(made, {})((), None), made.type, made.typmod)
+        try:
+            return Const(compile_expression(made, {})((), None), made.type, made.typmod)
+        except QueryError as error:  # it does not fit, and must fail in the same way when it is read again
+            return Const(error.sqlstate, made.type, made.typmod)
     return made
 
 
 @pytest.mark.parametrize("pretty", [False, True])
 @given(text=typed_expressions())
+@example(text="(3000000000)::numeric(6,1)")
 def test_a_stored_expression_is_bound_to_the_same_tree(text, pretty):
     bound = bind_table_expression(parse_expression(text), TABLE, environment(CATALOG, text))
     written = expression_text(bound, NAMES, pretty=pretty)
