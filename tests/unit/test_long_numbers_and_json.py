@@ -51,6 +51,7 @@ def outcome(parse, text):
         (parse_float8, ("0.", "0", "1"), "22003"),
         (parse_float8, ("1e", "9", ""), "22003"),
         (parse_tree, ("[", "1", "]"), "22003"),
+        (parse_tree, ("[0.", "1", "]"), "22003"),
         (parse_tree, ('"', "a\\n", '"'), "a\n" * MANY),
         (parse_tree, ("[", '"",', '""]'), [""] * (MANY + 1)),
         (parse_tree, ("", " ", "null"), None),

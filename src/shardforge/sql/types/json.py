@@ -40,7 +40,8 @@ def json_number(text: str) -> Decimal:
     if "e" in text or "E" in text or len(text) > _MAX_INTEGER_DIGITS:
         exponent = value.as_tuple().exponent
         assert isinstance(exponent, int), "JSON has no NaN"
-        if value and value.adjusted() >= _MAX_INTEGER_DIGITS:
+        too_fine = len(text) > _MAX_INTEGER_DIGITS and -exponent > _MAX_SCALE
+        if too_fine or (value and value.adjusted() >= _MAX_INTEGER_DIGITS):
             raise QueryError("value overflows numeric format", "22003")
         if -exponent > _MAX_SCALE:
             value = value.quantize(Decimal((0, (1,), -_MAX_SCALE)), context=_WIDE)
