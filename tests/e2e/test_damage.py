@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -83,9 +83,25 @@ def flip(path: Path, *shares: float, end: int | None = None) -> None:
         file.write(data)
 
 
-def largest(folder: Path) -> Path:
-    """A shard's largest file of data: the others may have little in them but counts."""
-    return max(folder.glob("data.*/*.sst"), key=lambda path: path.stat().st_size)
+def damage_data(cluster: ClusterProcesses, data: Path, shard: int, then: Callable[[], None] = lambda: None) -> None:
+    """Change bytes in a shard's largest file of data, call `then`, and return when the node has told of the damage."""
+    before = reports(data)
+    flipped: list[Path] = []
+
+    def found(_: object) -> bool:
+        # A compaction that had read the file already puts a sound one in its place.
+        replaced = not any(path.exists() for path in flipped)
+        if reports(data) > before:
+            return True
+        if replaced:
+            files = (data / f"shards/shard_{shard:03d}").glob("data.*/*.sst")
+            with suppress(FileNotFoundError):  # the next look finds what the compaction has made
+                flipped.append(max(files, key=lambda path: path.stat().st_size))
+                flip(flipped[-1])
+                then()
+        return False
+
+    cluster.until(found)
 
 
 def flip_log(folder: Path, share: float) -> Path:
@@ -121,9 +137,11 @@ def test_a_reader_finds_damage_where_the_shard_is_led_and_gets_its_rows(cluster:
         writers(cluster, serving),
         psycopg.connect(cluster.nodes[serving].dsn, autocommit=True) as connection,
     ):
-        flip(largest(data / f"shards/shard_{shard:03d}"))
-        assert connection.execute("SELECT count(*), sum(length(v)) FROM filled").fetchone() == (ROWS, 640 * ROWS)
-        cluster.until(lambda _: reports(data))
+
+        def read() -> None:
+            assert connection.execute("SELECT count(*), sum(length(v)) FROM filled").fetchone() == (ROWS, 640 * ROWS)
+
+        damage_data(cluster, data, shard, read)
         cluster.until(lambda _: put_aside(data) > before)
         cluster.settle()
         assert cluster.verify()["complete"]
@@ -134,7 +152,7 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
     data = cluster.nodes[leader].data
     before = put_aside(data)
     with writers(cluster, cluster.serving(), read=False):
-        flip(largest(data / f"shards/shard_{shard:03d}"))
+        damage_data(cluster, data, shard)
         cluster.until(lambda _: put_aside(data) > before)
         cluster.settle()
         assert cluster.verify()["complete"]
@@ -153,8 +171,11 @@ def test_the_leading_node_repairs_the_catalog_and_goes_on_leading(cluster: Clust
     with writers(cluster, serving), writers(cluster, other):
         if files == "wal":
             flip_log(folder / files, 0.5)
-        for path in folder.glob(files) if files != "wal" else ():
-            flip(path)
+        elif files.endswith(".sst"):
+            damage_data(cluster, cluster.nodes[serving].data, 0)
+        else:
+            for path in folder.glob(files):
+                flip(path)
         cluster.until(lambda status: repaired(status) > before)
         assert cluster.serving() == serving
         assert cluster.verify()["complete"]
@@ -166,7 +187,7 @@ def test_damage_that_nobody_asks_for_is_found_in_the_background(cluster: Cluster
     data = cluster.nodes[follower].data
     before = put_aside(data)
     with writers(cluster, cluster.serving()):
-        flip(largest(data / f"shards/shard_{shard:03d}"))
+        damage_data(cluster, data, shard)
         cluster.until(lambda _: put_aside(data) > before)
         cluster.settle()
         assert cluster.verify()["complete"]
