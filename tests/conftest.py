@@ -1,6 +1,6 @@
-"""How tests run: asynchronous ones in an event loop of their own, Hypothesis quickly unless `HYPOTHESIS_PROFILE=soak`.
+"""How tests run: asynchronous ones in an event loop of their own. Also what compiled builds leave out.
 
-Also what compiled builds leave out.
+Hypothesis tries the same few examples each time, unless `HYPOTHESIS_PROFILE=soak`.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from shardforge.telemetry import COMPILED
 from tests.breaths import Counting
 from tests.peers import run
 
-settings.register_profile("quick", max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("soak", max_examples=5000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("quick", settings.get_profile("soak"), max_examples=60, derandomize=True)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
 
 
