@@ -87,6 +87,15 @@ def paced(coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     return _pacer.paced(coroutine)
 
 
+def in_turns(function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
+    """`function(*args)`, which may breathe."""
+    return _pacer.paced(_called(function, args))
+
+
+async def _called(function: Callable[..., T], args: tuple[Any, ...]) -> T:
+    return function(*args)
+
+
 def tried(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, outside of `paced`. Raises: DeclinedError when it takes long."""
     return _pacer.tried(function, *args)

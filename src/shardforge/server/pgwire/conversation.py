@@ -314,7 +314,7 @@ class Conversation:
                 except turns.DeclinedError:
                     declined = True
             if declined:
-                done = await turns.paced(_called(handler, body))
+                done = await turns.in_turns(handler, body)
         if not done:
             await self._carry_out(kind, body)
 
@@ -328,7 +328,7 @@ class Conversation:
                 await turns.paced(self._execute(name, rows_max))
         elif kind == QUERY:
             large = len(body) > LARGE_BYTES
-            text = await turns.paced(_called(frontend.read_query, body)) if large else frontend.read_query(body)
+            text = await turns.in_turns(frontend.read_query, body) if large else frontend.read_query(body)
             await self._simple_query(text)
             self._ready()
         elif kind == SYNC:
@@ -581,7 +581,3 @@ def internal_error(error: BaseException) -> DatabaseError:
         "XX000",
         hint="This is a mistake in ShardForge. The node's error.log has the details.",
     )
-
-
-async def _called(handler: Callable[[bytes], T], body: bytes) -> T:
-    return handler(body)
