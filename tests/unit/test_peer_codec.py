@@ -17,7 +17,7 @@ from shardforge.errors import (
     StorageError,
     TransactionError,
 )
-from shardforge.server.peer import codec, frames
+from shardforge.server.peer import codec, frames, large_frames
 
 KINDS = st.sampled_from([frames.FRAME, frames.CALL, frames.ANSWER, frames.ERROR, frames.HELLO])
 FRAMES = st.lists(st.tuples(KINDS, st.binary(max_size=300)), max_size=6)
@@ -40,12 +40,22 @@ def test_a_large_frame_is_given_in_pieces(piece: int) -> None:
         for start in range(0, len(stream), piece):
             found += reader.feed(stream[start : start + piece])
         assert reader.has_large
-        payload = b"".join(reader.large_payload())
+        header, pieces = reader.large_frame()
         if damaged:
             with pytest.raises(NetworkError, match="checksum"):
-                reader.take_large(payload[:-1] + b"x")
+                large_frames.joined(header, [*pieces[:-1], pieces[-1][:-1] + b"x"])
         else:
-            assert found + reader.take_large(payload) == sent
+            assert large_frames.joined(header, pieces) == (frames.FRAME, b"", large)
+            assert found + reader.behind_large() == [sent[0], *sent[2:]]
+
+
+@pytest.mark.parametrize("cut", [1, 9, 12, 300])
+def test_the_body_of_a_large_call_or_answer_is_given_apart(cut: int) -> None:
+    body = bytes(range(256)) * 4
+    for head, _ in (frames.call(7, b"a.method", body), frames.answer(frames.ERROR, 7, body)):
+        header, before = head[: frames.HEADER_BYTES], head[frames.HEADER_BYTES :]
+        payload = before + body
+        assert large_frames.joined(header, [payload[:cut], payload[cut:]])[1:] == (before, body)
 
 
 @given(FRAMES, st.lists(st.integers(0, 2000), max_size=8))

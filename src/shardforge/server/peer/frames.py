@@ -10,6 +10,7 @@ ANSWER or an ERROR is the id of the call (8) and the body. All integers are big-
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 import google_crc32c
@@ -25,6 +26,8 @@ ANSWER: Final = 5
 ERROR: Final = 6
 
 HEADER_BYTES: Final = 9
+BEFORE_BODY_BYTES_MAX: Final = 9 + 255
+"""Of a payload: the id of a call, and a method's name."""
 PAYLOAD_BYTES_MAX: Final = 1 << 30
 LARGE_BYTES: Final = 1 << 20
 """A larger payload is put together on a thread."""
@@ -77,16 +80,19 @@ def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
 def read_frame(data: bytes, offset: int, end: int) -> Frame:
     """The frame between two offsets. Raises NetworkError when it was damaged on its way."""
     payload = data[offset + HEADER_BYTES : end]
-    return _checked(data[offset : offset + HEADER_BYTES], payload), payload
+    return checked_kind(data[offset : offset + HEADER_BYTES], (payload,)), payload
 
 
-def _checked(head: bytes, payload: bytes) -> int:
-    """The kind of a frame, by its header. Raises NetworkError when it was damaged on its way."""
+def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
+    """The kind of a frame, whose payload is given in pieces. Raises NetworkError when it was damaged on its way."""
     length: int
     kind: int
     crc: int
-    length, kind, crc = _HEADER.unpack(head)
-    if _crc_on(_crc_of(_HEAD.pack(length, kind)), payload) != crc:
+    length, kind, crc = _HEADER.unpack(header)
+    found = _crc_of(_HEAD.pack(length, kind))
+    for piece in payload:
+        found = _crc_on(found, piece)
+    if found != crc:
         raise malformed("the checksum does not match")
     return kind
 
@@ -135,18 +141,25 @@ class FrameReader:
 
     @property
     def has_large(self) -> bool:
-        """Whether all of a large frame is here. It is taken by `take_large`, once its payload is put together."""
+        """Whether all of a large frame is here. Nothing more is cut until `behind_large`."""
         return bool(self._large) and self._held >= self._needed
 
-    def large_payload(self) -> list[bytes]:
-        """The payload of the large frame, in pieces."""
-        return copies.divided(self._pieces, self._needed)[0]
+    def large_frame(self) -> tuple[bytes, list[bytes]]:
+        """The header of the large frame, and its payload in pieces."""
+        return self._large, copies.divided(self._pieces, self._needed)[0]
 
-    def take_large(self, payload: bytes) -> list[Frame]:
-        """The large frame, and the whole ones behind it. Raises NetworkError 08P01."""
-        head, (_, rest) = self._large, copies.divided(self._pieces, self._needed)
+    def behind_large(self) -> list[Frame]:
+        """Drop the large frame; the whole ones behind it. Raises NetworkError 08P01."""
+        rest = copies.divided(self._pieces, self._needed)[1]
         self._large, self._pieces, self._held = b"", [], 0
-        return [(_checked(head, payload), payload), *self._cut(b"".join(rest))]
+        return self._cut(b"".join(rest))
+
+
+def body_start(kind: int, first: bytes) -> int:
+    """Where the body is in a payload that begins so."""
+    if kind == CALL:
+        return _CALL.size + first[_CALL.size - 1]
+    return _ID.size if kind in (ANSWER, ERROR) else 0
 
 
 def call(call_id: int, method: bytes, body: bytes) -> tuple[bytes, bytes]:

@@ -102,23 +102,28 @@ class Incoming(asyncio.Protocol):
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
-            join_large(self._reader, self.transport, self._receive)
+            join_large(self._reader, self.transport, self._take_frame, self._receive)
 
     def _receive(self, received: Frames) -> None:
         flush_came, self._flush_comes = self._flush_comes, True
         try:
             for kind, payload in received():
-                if kind == frames.CALL:
-                    self._answer(payload)
-                elif kind == frames.FRAME and not self._stranger:
-                    self._take(self.node, payload)
-                else:
-                    raise frames.malformed(f"a frame of kind {kind} where none is due")
+                self._take_frame(kind, payload, b"")
         except DatabaseError as error:
             log.warning("node %d: %s", self.node, error.message)
             self.transport.abort()
         if not flush_came:
             self._flush()
+
+    def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
+        """`large_body` is not in the payload."""
+        if kind == frames.CALL:
+            call_id, method, body = frames.read_call(payload)
+            self._answer(call_id, method, large_body or body)
+        elif kind == frames.FRAME and not self._stranger:
+            self._take(self.node, large_body or payload)
+        else:
+            raise frames.malformed(f"a frame of kind {kind} where none is due")
 
     def pause_writing(self) -> None:
         """The other node does not read."""
@@ -137,8 +142,7 @@ class Incoming(asyncio.Protocol):
 
     # ---- answers ---------------------------------------------------------------------------------
 
-    def _answer(self, payload: bytes) -> None:
-        call_id, method, body = frames.read_call(payload)
+    def _answer(self, call_id: int, method: bytes, body: bytes) -> None:
         try:
             handler = self._handlers.of_members.get(method)
             if self._stranger:

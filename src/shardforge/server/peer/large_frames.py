@@ -1,24 +1,47 @@
-"""Frames of many megabytes on their way in: a thread puts them together, and nothing is read meanwhile."""
+"""Frames of many megabytes on their way in: a thread checks and joins them, and nothing is read meanwhile."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
+from shardforge import copies
+from shardforge.server.peer import frames
 from shardforge.server.peer.frames import Frame, FrameReader
 
 Frames = Callable[[], list[Frame]]
 """The next frames. Raises NetworkError 08P01."""
+Large = tuple[int, bytes, bytes]
+"""A frame's kind, and its payload in two parts: what stands before the body, and the body."""
 
 
-def join_large(reader: FrameReader, transport: asyncio.Transport, take: Callable[[Frames], None]) -> None:
-    """Have `take` called with the large frame that a reader has, and those behind it."""
+def join_large(
+    reader: FrameReader,
+    transport: asyncio.Transport,
+    take_large: Callable[[int, bytes, bytes], None],
+    receive: Callable[[Frames], None],
+) -> None:
+    """Hand the large frame that a reader has to `take_large`, and those behind it to `receive`."""
 
-    def joined(payload: asyncio.Future[bytes]) -> None:
-        if not transport.is_closing():
-            transport.resume_reading()
-            take(lambda: reader.take_large(payload.result()))
+    def behind(made: asyncio.Future[Large]) -> list[Frame]:
+        take_large(*made.result())
+        return reader.behind_large()
+
+    def go_on(made: asyncio.Future[Large]) -> None:
+        if transport.is_closing():
+            made.exception()  # nobody is left to hear of damage
+            return
+        transport.resume_reading()
+        receive(partial(behind, made))
 
     transport.pause_reading()
-    made = asyncio.get_running_loop().run_in_executor(None, b"".join, reader.large_payload())
-    made.add_done_callback(joined)
+    asyncio.get_running_loop().run_in_executor(None, joined, *reader.large_frame()).add_done_callback(go_on)
+
+
+def joined(header: bytes, payload: list[bytes]) -> Large:
+    """A frame of these pieces. Its body is copied once. Raises NetworkError when it was damaged on its way."""
+    kind = frames.checked_kind(header, (piece for piece in payload))  # compiled code alone keeps the interpreter
+    first = b"".join(copies.divided(payload, frames.BEFORE_BODY_BYTES_MAX)[0])
+    start = frames.body_start(kind, first)
+    return kind, first[:start], b"".join(copies.divided(payload, start)[1])

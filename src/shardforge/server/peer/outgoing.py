@@ -58,22 +58,25 @@ class _Link(asyncio.Protocol):
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
-            join_large(self._reader, self.transport, self._receive)
+            join_large(self._reader, self.transport, self._take_frame, self._receive)
 
     def _receive(self, received: Frames) -> None:
         try:
             for kind, payload in received():
-                if kind == frames.ANSWER:
-                    call_id, body = frames.read_answer(payload)
-                    self._calls.answered(call_id, body)
-                elif kind == frames.ERROR:
-                    call_id, body = frames.read_answer(payload)
-                    self._calls.refused(call_id, decode_error(body))
-                else:
-                    raise frames.malformed(f"a frame of kind {kind} in answer to calls")
+                self._take_frame(kind, payload, b"")
         except NetworkError as error:
             log.warning("node %d: %s", self._peer.node, error.message)
             self.transport.abort()
+
+    def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
+        """`large_body` is not in the payload."""
+        if kind not in (frames.ANSWER, frames.ERROR):
+            raise frames.malformed(f"a frame of kind {kind} in answer to calls")
+        call_id, body = frames.read_answer(payload)
+        if kind == frames.ANSWER:
+            self._calls.answered(call_id, large_body or body)
+        else:
+            self._calls.refused(call_id, decode_error(large_body or body))
 
     def pause_writing(self) -> None:
         self.writable = False
