@@ -95,6 +95,10 @@ class Network(Protocol):
         """Who takes the frames that arrive."""
         ...
 
+    def has_older_nodes(self) -> bool:
+        """Whether a node spoke an older version of the protocol when it was last reached."""
+        ...
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Who is told when the connection from a node has broken: its process has ended, or the way to it is cut."""
         ...

@@ -1,4 +1,4 @@
-"""A value of many megabytes: one command, applied in steps between which others run, and there after a crash."""
+"""A value of many megabytes: in the log in fragments, applied while others run, and there after a crash."""
 
 from __future__ import annotations
 
@@ -10,11 +10,17 @@ import pytest
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
-from shardforge.shard.command import Commit, Prepare, decode
+from shardforge.ids import Timestamp, TxnId
+from shardforge.shard.application import Application
+from shardforge.shard.command import Assemble, Begin, Command, Commit, Fragment, Outcome, decode
 from shardforge.shard.machine import STEP_BYTES
+from shardforge.shard.peers import NoPeers
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
+from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
+from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+from shardforge.txn.fragments import FRAGMENT_BYTES
 from shardforge.txn.store import Store, open_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
@@ -29,7 +35,12 @@ async def commit(store: Store, values: dict[bytes, bytes]) -> None:
     await transaction.commit()
 
 
-async def test_a_large_value_is_one_command_and_there_after_a_crash(tmp_path: Path) -> None:
+@pytest.mark.parametrize("older", [False, True])
+async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, older: bool
+) -> None:
+    """It is one entry only while a node of an older version is in the cluster."""
+    monkeypatch.setattr(NoPeers, "has_older_nodes", lambda _: older)
     live, copy = tmp_path / "live", tmp_path / "copy"
     for path in (live, copy):
         directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
@@ -40,13 +51,42 @@ async def test_a_large_value_is_one_command_and_there_after_a_crash(tmp_path: Pa
             replica = store.host.replicas[1]
             entries = [data[1:] for _, _, data in replica._log.read(2, replica.last_index + 1)]
             commands = [command for data in filter(None, entries) for command in decode(data)]
-            assert [len(c.writes) for c in commands if isinstance(c, Commit)] == [2, 1]
-            assert not any(isinstance(c, Prepare) for c in commands)
+            kinds = [type(command) for command in commands if not isinstance(command, Begin)]
+            assert kinds == ([Commit] if older else [Fragment] * 8 + [Assemble]) + [Commit]
+            assert max(map(len, entries)) > len(LARGE) if older else max(map(len, entries)) < FRAGMENT_BYTES + 100
             shutil.copytree(live, copy)  # what a crash at this moment leaves
         assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
+        assert store.host.replicas[1].engine.first(*mvcc.FRAGMENTS) is None
         await store.close()
         blocking.close()
         directory.close()
+
+
+def applied(engine: MemoryEngine, term: int, command: Command) -> Outcome:
+    application = Application(engine, term)
+    outcome = application.apply(command)
+    for span in application.cleared:
+        engine.delete_span(*span)
+    engine.write(application.batch)
+    return outcome
+
+
+@pytest.mark.parametrize(("there", "term"), [((0,), 1), ((1,), 1), ((0, 1), 2)])
+def test_a_value_is_refused_without_all_its_fragments_or_in_another_term(there: tuple[int, ...], term: int) -> None:
+    engine = MemoryEngine()
+    for number in there:
+        assert applied(engine, 1, Fragment(1, b"name", number, b"part")) is Outcome.APPLIED
+    last = Assemble(b"name", 2, 0, Commit(TxnId(1), Timestamp(5), 1, [(KEYS[0], b"")]))
+    assert applied(engine, term, last) is Outcome.REFUSED
+    assert mvcc.newest(engine, KEYS[0]) is None
+    assert engine.first(*mvcc.FRAGMENTS) is None
+
+
+def test_the_next_large_value_removes_what_a_lost_leader_has_left() -> None:
+    engine = MemoryEngine()
+    for term, name in ((1, b"lost"), (2, b"one"), (2, b"other")):
+        applied(engine, term, Fragment(term, name, 0, name))
+    assert [data for _, data in engine.scan(*mvcc.FRAGMENTS)] == [b"one", b"other"]
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import ssl
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
-from shardforge.server.peer import codec, frames, incoming, outgoing
+from shardforge.server.peer import codec, frames, incoming, network, outgoing
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import dial
 from tests.peers import LOOPS, Authority, Member, members, until
@@ -285,6 +286,17 @@ async def test_a_node_of_another_version_is_told_why(loop: str) -> None:
         error = await failure_of(dial(two.address, hello, None))
         assert "node 1 speaks versions 7 to 9" in error.message
         assert one.network.failure(TWO) is None
+
+
+async def test_a_node_of_an_older_version_is_known_until_it_leaves(loop: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "Hello", partial(codec.Hello, highest=1))
+    async with members(1, 2) as [one, two]:
+        assert not one.network.has_older_nodes()
+        one.network.send(TWO, b"a")
+        await two.frames.get()
+        assert one.network.has_older_nodes()
+        one.network.forget(TWO)
+        assert not one.network.has_older_nodes()
 
 
 async def test_another_node_at_the_address_is_not_believed(loop: str) -> None:

@@ -18,6 +18,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import copies
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.command import (
     NOTHING_APPLIED,
@@ -25,6 +26,7 @@ from shardforge.shard.command import (
     AbortRecord,
     Absorb,
     Applied,
+    Assemble,
     Begin,
     Clear,
     Collect,
@@ -32,6 +34,7 @@ from shardforge.shard.command import (
     Commit,
     CommitRecord,
     Forget,
+    Fragment,
     Ingest,
     Intent,
     KeyValue,
@@ -47,15 +50,17 @@ from shardforge.shard.command import (
     Seal,
     Split,
     Window,
-    decode_intent,
+    decode_intent_in_turns,
     decode_record,
     encode_applied,
+    encode_intent,
     file_name,
 )
 from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Write
+from shardforge.turns import breathe
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -186,7 +191,7 @@ class Application:
             return Outcome.REFUSED
         txn, timestamp, floor = command.txn, command.timestamp, command.floor
         for key, value in command.writes:
-            data = _encoder.encode(Intent(txn, timestamp, floor, command.anchor, value))
+            data = encode_intent(Intent(txn, timestamp, floor, command.anchor, value))
             self._intents[key] = data
             self.batch.append(mvcc.put_intent(key, data))
         return Outcome.APPLIED
@@ -216,7 +221,7 @@ class Application:
         if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
             return Outcome.REFUSED
         intent = Intent(command.txn, command.timestamp, command.floor, command.anchor, None, command.pieces)
-        data = self._intents[command.first] = _encoder.encode(intent)
+        data = self._intents[command.first] = encode_intent(intent)
         self.batch.append(mvcc.put_intent(command.first, data))
         return Outcome.APPLIED
 
@@ -231,7 +236,7 @@ class Application:
             data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
             if data is None:
                 continue
-            found = decode_intent(data)
+            found = decode_intent_in_turns(data)
             if found.txn != command.txn:
                 continue
             self._intents[key] = None
@@ -334,6 +339,32 @@ class Application:
         self.batch += [mvcc.put_piece(command.first, number, None) for number in range(command.pieces)]
         return Outcome.APPLIED
 
+    def _fragment(self, command: Fragment) -> Outcome:
+        if command.term != self._named:
+            return Outcome.REFUSED
+        if not command.number:  # a leader that was lost amid a value has left the rest
+            spans = mvcc.fragments_of_other_terms(command.term)
+            self.cleared += [span for span in spans if self._reader.first(*span) is not None]
+        self.batch.append((mvcc.fragment_key(command.term, command.name, command.number), command.data))
+        return Outcome.APPLIED
+
+    def _assemble(self, command: Assemble) -> Outcome:
+        """The fragments are in the engine: it is proposed when they have been applied."""
+        inner = command.command
+        found: list[bytes] = []
+        for number in range(command.fragments):
+            key = mvcc.fragment_key(inner.term, command.name, number)
+            data = self._reader.get(key)
+            if data is not None:
+                found.append(data)
+                self.batch.append((key, None))
+            breathe()
+        if len(found) < command.fragments:
+            return Outcome.REFUSED
+        writes = list(inner.writes)
+        writes[command.place] = writes[command.place][0], copies.joined(found)
+        return self.apply(replace(inner, writes=writes))
+
     def _begin(self, command: Begin) -> Outcome:
         if command.serving_term < self.serving_term:
             return Outcome.REFUSED
@@ -390,5 +421,7 @@ _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Ingest: Application._ingest,
     PrepareFile: Application._prepare_file,
     Link: Application._resolve,
+    Fragment: Application._fragment,
+    Assemble: Application._assemble,
     Run: Application._run,
 }

@@ -19,6 +19,8 @@ One Raft entry carries the commands of one group commit, in order.
     Ingest         all of the file is here: it is linked into the engine
     PrepareFile    a file of versions that a transaction will commit: one intent, whose pieces follow
     Link           the transaction is committed: its files are linked into the engine
+    Fragment       a part of a large value, which nobody sees yet
+    Assemble       a Commit, Prepare or CommitRecord, one of whose values is made of fragments
     Run            commands that the leading node numbers when it is not the leader: each is applied once, however often
     it is sent
 
@@ -29,13 +31,14 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, TypeAlias
 
 import msgspec
 
 from shardforge import copies
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
+from shardforge.packing import packed, unpacked
 from shardforge.shard.descriptor import Span
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
@@ -211,6 +214,27 @@ class Link(msgspec.Struct, frozen=True, array_like=True, tag=19):
     mark: bytes = INGEST_MARK
 
 
+Writing: TypeAlias = Commit | Prepare | CommitRecord
+
+
+class Fragment(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """A part of a large value. The first one removes what other terms have left of theirs."""
+
+    term: int
+    name: bytes
+    number: int
+    data: bytes
+
+
+class Assemble(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """A command whose write at `place` has so many fragments as its value. Refused unless all of them are there."""
+
+    name: bytes
+    fragments: int
+    place: int
+    command: Writing
+
+
 Numbered: TypeAlias = (
     Commit
     | Prepare
@@ -228,6 +252,8 @@ Numbered: TypeAlias = (
     | Ingest
     | PrepareFile
     | Link
+    | Fragment
+    | Assemble
 )
 
 
@@ -294,7 +320,6 @@ class Outcome(enum.Enum):
     UNKNOWN = "the replica stopped: it may or may not take effect"
 
 
-_MARK_BYTES: Final = 16
 _encoder = msgspec.msgpack.Encoder()
 _commands_decoder = msgspec.msgpack.Decoder(list[Command])
 _intent_decoder = msgspec.msgpack.Decoder(Intent)
@@ -329,40 +354,6 @@ def encode(commands: Sequence[Command]) -> bytes:
     return _encoder.encode(commands)
 
 
-def encode_parts(commands: Sequence[Command]) -> list[bytes]:
-    """As `encode`, in parts, for whoever has a thread join them: no large value is copied."""
-    attempt = 0
-    while True:
-        mark = attempt.to_bytes(_MARK_BYTES, "big")
-        large: list[bytes] = []
-        data = _encoder.encode([_outlined(command, mark, large) for command in commands])
-        parts = data.split(b"\xc4" + bytes((_MARK_BYTES,)) + mark)
-        if len(parts) == len(large) + 1:  # else something small is like the mark
-            break
-        attempt += 1
-    found = [parts[0]]
-    for value, rest in zip(large, parts[1:], strict=True):
-        found += (b"\xc6" + len(value).to_bytes(4, "big"), value, rest)
-    return found
-
-
-def _outlined(command: Command, mark: bytes, large: list[bytes]) -> Command:
-    """The command with a mark in place of each large value, and those values."""
-    if isinstance(command, Run):
-        inner = cast("list[Numbered]", [_outlined(one, mark, large) for one in command.commands])
-        return msgspec.structs.replace(command, commands=inner)
-    if not isinstance(command, Commit | Prepare | CommitRecord):
-        return command
-    writes: list[KeyValue] = []
-    for key, value in command.writes:
-        if value is not None and len(value) > copies.PIECE:
-            large.append(value)
-            writes.append((key, mark))
-        else:
-            writes.append((key, value))
-    return msgspec.structs.replace(command, writes=writes)
-
-
 def decode(data: bytes) -> list[Command]:
     """The commands of an entry's data."""
     return _commands_decoder.decode(data)
@@ -377,6 +368,17 @@ def intent_at(reader: Reader, key: bytes) -> Intent | None:
 def decode_intent(data: bytes) -> Intent:
     """An intent from the engine's bytes."""
     return _intent_decoder.decode(data)
+
+
+def decode_intent_in_turns(data: bytes) -> Intent:
+    """The same; others may have their turns while a large value is copied."""
+    intent: Intent = unpacked(data, _intent_decoder)
+    return intent
+
+
+def encode_intent(intent: Intent) -> bytes:
+    """An intent as the engine keeps it."""
+    return packed(intent) if len(intent.value or b"") > copies.PIECE else _encoder.encode(intent)
 
 
 def record_of(reader: Reader, anchor: bytes, txn: TxnId) -> Record | None:

@@ -84,6 +84,7 @@ class Host:
         """The room on the disk, as it was last looked at."""
         self.lag_ms = 0.0
         """The longest that the loop was late of late: a follower's patience has to bear it."""
+        self.has_older_nodes = network.has_older_nodes
         self._files_of = files_of
         self._on_failure = on_failure
         self._blocking = blocking

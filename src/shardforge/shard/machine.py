@@ -22,11 +22,13 @@ from shardforge.shard.log import ShardLog
 from shardforge.shard.room import Room
 from shardforge.shard.snapshot import Pins
 from shardforge.shard.surroundings import Surroundings
+from shardforge.shard.weights import assembles
 from shardforge.storage import mvcc
 from shardforge.storage.checks import Check
 from shardforge.storage.engine import Engine, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
+from shardforge.turns import in_turns
 
 STEP_BYTES = 4 << 20
 """So much is written to the engine at once."""
@@ -138,10 +140,13 @@ class StateMachine:
         return outcomes
 
     async def _carry_out_in_steps(
-        self, application: Application, index: int, commands: Iterable[Command]
+        self, application: Application, index: int, commands: Sequence[Command]
     ) -> list[Outcome]:
-        """The same; many megabytes are written on a thread, which has the interpreter for a step at a time."""
-        outcomes = self._compute(application, index, commands)
+        """The same, while others have their turns. Many megabytes are written on a thread, a step at a time."""
+        if assembles(commands) or self.engine.has_large_values:  # a Resolve may read a large intent
+            outcomes = await in_turns(self._compute, application, index, commands)
+        else:
+            outcomes = self._compute(application, index, commands)
         writes = application.finish(index)
         if _is_large(writes):
             steps = self.engine.write_in_steps(writes)

@@ -76,6 +76,10 @@ class NoPeers:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Nothing will arrive."""
 
+    def has_older_nodes(self) -> bool:
+        """There are no others."""
+        return False
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Nobody is connected."""
 

@@ -28,6 +28,7 @@ from shardforge.shard.catalog_remains import MakeEngine, catalog_anew, put_own_r
 from shardforge.shard.command import (
     WINDOW_ANCHOR,
     Applied,
+    Assemble,
     Command,
     Commit,
     CommitRecord,
@@ -277,3 +278,5 @@ def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
         for one in command.commands if isinstance(command, Run) else (command,):
             if isinstance(one, Commit | CommitRecord | Prepare):
                 yield from one.writes
+            elif isinstance(one, Assemble):
+                yield from one.command.writes

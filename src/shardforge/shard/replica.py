@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
+from shardforge.packing import packed
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
 from shardforge.shard.application import Application
@@ -36,7 +37,6 @@ from shardforge.shard.command import (
     applied_of,
     decode,
     encode,
-    encode_parts,
     is_split,
     may_ingest,
 )
@@ -52,6 +52,7 @@ from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.turns import in_turns
 
 _log = logging.getLogger("shardforge.shard")
 
@@ -206,8 +207,7 @@ class Replica(GroupMember):
             await self._gather()
             proposals, size = self._proposals.next()
             if size > STEP_BYTES:
-                parts = encode_parts([proposal.command for proposal in proposals])
-                self._propose(proposals, await self._blocking.run(lambda: b"".join(parts)))
+                self._propose(proposals, await in_turns(packed, [proposal.command for proposal in proposals]))
                 await asyncio.sleep(0)
             elif proposals:
                 self._propose(proposals, encode([proposal.command for proposal in proposals]))

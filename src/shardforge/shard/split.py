@@ -79,6 +79,7 @@ def begin(division: Division, engine: Engine, log: ShardLog) -> None:
     for kind in mvcc.KINDS:
         engine.delete_span(kind, kind + span.start)
         engine.delete_span(kind + span.end, bytes((kind[0] + 1,)))
+    engine.delete_span(*mvcc.FRAGMENTS)
     engine.write(
         [
             put_description(division.child),

@@ -13,6 +13,7 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.command import (
     Applied,
+    Assemble,
     Command,
     Commit,
     CommitRecord,
@@ -74,6 +75,8 @@ def _timestamps(commands: Iterable[Command]) -> Iterator[Timestamp]:
     for command in commands:
         if isinstance(command, Run):
             yield from _timestamps(command.commands)
+        elif isinstance(command, Assemble):
+            yield from _timestamps((command.command,))
         elif isinstance(command, Commit | CommitRecord | Resolve | Link):
             yield command.timestamp
 

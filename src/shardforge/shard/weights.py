@@ -8,9 +8,11 @@ from collections.abc import Sequence
 
 from shardforge.shard.command import (
     Absorb,
+    Assemble,
     Command,
     Commit,
     CommitRecord,
+    Fragment,
     KeyValue,
     Link,
     Piece,
@@ -22,16 +24,18 @@ from shardforge.shard.command import (
 COMMAND_BYTES_MAX = 1 << 18
 """A transaction's writes in one shard are cut into commands of about this size, so that applying one does
 not hold up the event loop, nor fill the log with one entry."""
+PIECE_WRITES_MAX = 512
+"""A piece of a large transaction has no more writes. Applying so many takes some three milliseconds."""
 _WRITE_OVERHEAD = 64
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
-    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut."""
+    """Whether one command may have all the writes. The largest of them does not count: it cannot be cut."""
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
     size = size_of(writes)
     if size > COMMAND_BYTES_MAX:
-        size -= max((len(value) for _, value in writes if value is not None), default=0)
+        size -= largest_value(writes)
     return size <= COMMAND_BYTES_MAX
 
 
@@ -47,13 +51,13 @@ def size_of(writes: Sequence[KeyValue]) -> int:
 
 def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
     """The writes in pieces of about `COMMAND_BYTES_MAX`."""
-    if fits_one_command(writes):
+    if len(writes) <= PIECE_WRITES_MAX and fits_one_command(writes):
         return [writes]
     pieces: list[Sequence[KeyValue]] = []
     start = size = 0
     for position, (key, value) in enumerate(writes):
         size += _WRITE_OVERHEAD + len(key) + (0 if value is None else len(value))
-        if size >= COMMAND_BYTES_MAX:
+        if size >= COMMAND_BYTES_MAX or position + 1 - start == PIECE_WRITES_MAX:
             pieces.append(writes[start : position + 1])
             start, size = position + 1, 0
     if start < len(writes):
@@ -69,9 +73,25 @@ def weight(command: Command) -> int:
         return sum(map(weight, command.commands))
     if isinstance(command, Absorb):
         return size_of(command.pairs)
-    if isinstance(command, Piece):
+    if isinstance(command, Assemble):
+        return weight(command.command)
+    if isinstance(command, Piece | Fragment):
         return len(command.data) + _WRITE_OVERHEAD
     if isinstance(command, Resolve | Link):
         # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
         return len(command.keys) * 4 * _WRITE_OVERHEAD
     return _WRITE_OVERHEAD
+
+
+def assembles(commands: Sequence[Command]) -> bool:
+    """Whether applying the commands puts a large value together."""
+    return any(isinstance(one, Assemble) or (isinstance(one, Run) and assembles(one.commands)) for one in commands)
+
+
+def largest_value(writes: Sequence[KeyValue]) -> int:
+    """Its bytes; 0 where there is none."""
+    largest = 0
+    for _, value in writes:
+        if value is not None and len(value) > largest:
+            largest = len(value)
+    return largest

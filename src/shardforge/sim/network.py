@@ -60,6 +60,10 @@ class SimNetwork:
         """Who takes frames."""
         self._take = handler
 
+    def has_older_nodes(self) -> bool:
+        """All nodes are of one version."""
+        return False
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Who is told when the connection from a node has broken."""
         self._lose = handler

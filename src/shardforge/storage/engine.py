@@ -120,6 +120,11 @@ class Engine(Reader, Protocol):
         """Apply all of `batch`, in order, at once: readers and crashes see all of it or nothing."""
         ...
 
+    @property
+    def has_large_values(self) -> bool:
+        """Whether reading one of its values may take long."""
+        ...
+
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
         """As `write`, in steps of which none takes long. Others may read between them: they see the last one's work."""
         ...

@@ -179,6 +179,11 @@ class MemoryEngine:
             _apply(pairs, batch)
             self._unflushed.append(tuple(batch))
 
+    @property
+    def has_large_values(self) -> bool:
+        """Reading copies none."""
+        return False
+
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
         """It takes one."""
         self.write(batch)

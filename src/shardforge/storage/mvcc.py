@@ -5,6 +5,7 @@
     c <anchor key> <txn id:8>     a commit or abort record
     t <user key>                  when the key was deleted, though that version was collected: for backups
     f <user key> <number:4>       a piece of a file of versions that is not linked yet; the key is the file's first
+    p <term:8> <name> <number:4>  a fragment of a large value that is not written yet
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
     d                             the shard's span and epoch, once they are not those that it was made with
@@ -36,6 +37,8 @@ _KEPT_KEY: Final = b"k"
 _MEMBERSHIP_KEY: Final = b"m"
 KEPT_SPAN: Final = (_KEPT_KEY, _KEPT_KEY + b"\x00")
 """The engine's span that holds the timestamp from which on readers find all that they need."""
+FRAGMENTS: Final = (b"p", b"q")
+"""The engine's span that holds all fragments of large values."""
 _TOP: Final = (1 << 64) - 1
 _AFTER_OLDEST: Final = b"\xff" * 9
 _NEWEST: Final = bytes(8)
@@ -139,6 +142,17 @@ def pieces_of(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 def pieces_named(name: bytes) -> tuple[bytes, bytes]:
     """The engine's span that holds the pieces of one file."""
     return b"f" + name, b"f" + name + _pack_u32((1 << 32) - 1)
+
+
+def fragment_key(term: int, name: bytes, number: int) -> bytes:
+    """Where a fragment of a large value is kept."""
+    return FRAGMENTS[0] + _pack_u64(term) + name + _pack_u32(number)
+
+
+def fragments_of_other_terms(term: int) -> list[tuple[bytes, bytes]]:
+    """The engine's spans that hold the fragments of all terms but one."""
+    start, end = FRAGMENTS
+    return [(start, start + _pack_u64(term)), (start + _pack_u64(term + 1), end)]
 
 
 def put_description(data: bytes) -> Write:

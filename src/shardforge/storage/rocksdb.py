@@ -370,6 +370,11 @@ class RocksEngine:
         for _ in self.write_in_steps(batch):
             pass
 
+    @property
+    def has_large_values(self) -> bool:
+        """Whether a value lies in pieces."""
+        return bool(self._large)
+
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
         """As `write`, with a step for each piece of a large value, and one before the last."""
         stubs: dict[int, Stub] = {}

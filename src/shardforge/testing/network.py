@@ -88,6 +88,10 @@ class LocalNetwork:
         """Who takes frames."""
         self._take = handler
 
+    def has_older_nodes(self) -> bool:
+        """All nodes are of one version."""
+        return False
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Connections do not break."""
 

@@ -33,7 +33,7 @@ from shardforge.errors import ConsensusError, TransactionError, serialization_fa
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import PendingCommit
-from shardforge.shard.weights import chunks, fits_one_command
+from shardforge.shard.weights import COMMAND_BYTES_MAX, chunks, fits_one_command, largest_value
 from shardforge.storage.damage import DamageError
 from shardforge.txn.loaded import link, reserve, stage
 from shardforge.txn.participant import PLACE_BYTES, Participant
@@ -252,7 +252,7 @@ class CommitProcess:
             await asyncio.sleep(0)
 
     def _choose_anchor(self) -> None:
-        """The shard with most writes: they need no intents where they fit one command."""
+        """The shard with a large value, or with most writes: they need no intents where they fit one command."""
         streamed = self._transaction.streamed
         if streamed is not None:
             home = self._coordinator.router.shard_of(streamed.anchor)
@@ -260,7 +260,7 @@ class CommitProcess:
             self._anchor, self._fits_record = streamed.anchor, False
             return
         if len(self._parts) > 1:
-            self._parts.sort(key=lambda part: -len(part.writes))
+            self._parts.sort(key=lambda part: (largest_value(part.writes) <= COMMAND_BYTES_MAX, -len(part.writes)))
         first = self._parts[0].writes
         self._anchor, self._fits_record = first[0][0], fits_one_command(first)
 

@@ -23,9 +23,13 @@ from shardforge.shard.application import Prepared, nothing_prepared
 from shardforge.shard.command import (
     WINDOW_RECORD,
     Command,
+    Commit,
+    CommitRecord,
     Intent,
     Outcome,
+    Prepare,
     Record,
+    Writing,
     decode_intent,
     decode_record,
     intent_at,
@@ -34,6 +38,7 @@ from shardforge.shard.command import (
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica
+from shardforge.shard.weights import largest_value
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot
@@ -41,6 +46,7 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.large_values import STUB_BYTES, is_stub
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
 from shardforge.turns import paced
+from shardforge.txn import fragments
 from shardforge.txn.locks import LockStrength, LockTable
 
 PLACE_BYTES: Final = 11
@@ -141,6 +147,8 @@ class Participant:
     __slots__ = (
         "_cache",
         "_engine",
+        "_fragmented",
+        "_has_older_nodes",
         "_outline",
         "_waiters",
         "closed",
@@ -153,8 +161,12 @@ class Participant:
         "streams",
     )
 
-    def __init__(self, replica: LedReplica, locks: LockTable) -> None:
+    def __init__(
+        self, replica: LedReplica, locks: LockTable, has_older_nodes: Callable[[], bool] = lambda: False
+    ) -> None:
         """`locks` are those of all shards: a shard that is split leaves them where they are."""
+        self._has_older_nodes = has_older_nodes
+        self._fragmented = 0
         self.replica = replica
         self.pending = Pending()
         self.locks = locks
@@ -370,8 +382,15 @@ class Participant:
         """
         if self.closed:
             done(Outcome.REFUSED)
+        elif isinstance(command, (Commit, Prepare, CommitRecord)) and self._needs_fragments(command):
+            self._fragmented += 1
+            fragments.Fragments(self, command, self._fragmented, done, stored).begin()
         else:
             self.replica.propose(command, done, stored)
+
+    def _needs_fragments(self, command: Writing) -> bool:
+        # During an upgrade, a replica of the older version would stop at the first fragment.
+        return largest_value(command.writes) > 2 * fragments.FRAGMENT_BYTES and not self._has_older_nodes()
 
     def defer(self, command: Command, done: Callable[[Outcome], None]) -> None:
         """Order the command with the next one, or in a moment."""

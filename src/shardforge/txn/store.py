@@ -147,13 +147,13 @@ class Store:
         return self._remote(shard)
 
     def _local(self, replica: Replica) -> Participant:
-        participant = Participant(replica, self.locks)
+        participant = Participant(replica, self.locks, self.host.has_older_nodes)
         replica.recover = partial(recover_commits, participant, self._blocking)
         return participant
 
     def _remote(self, shard: ShardDescriptor) -> Participant:
         assert self.neighbours is not None, "somebody else leads it"
-        return Participant(RemoteReplica(shard, self.neighbours), self.locks)
+        return Participant(RemoteReplica(shard, self.neighbours), self.locks, self.host.has_older_nodes)
 
     @property
     def participants(self) -> list[Participant]:

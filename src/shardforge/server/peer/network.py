@@ -55,6 +55,7 @@ class PeerNetwork:
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
+        self._older: set[NodeId] = set()
         self._unknown_dropped = 0
         self._gone_sent = 0
         self._gone_reconnects = 0
@@ -116,6 +117,10 @@ class PeerNetwork:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Who takes the frames that arrive."""
         self._take = handler
+
+    def has_older_nodes(self) -> bool:
+        """Whether a node spoke an older version of the protocol when it was last reached."""
+        return any(node in self._peers for node in self._older)
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Who is told when the connection from a node has broken."""
@@ -214,6 +219,10 @@ class PeerNetwork:
                 f'cluster "{self.cluster_id}"',
                 "08006",
             )
+        if theirs.highest < codec.HIGHEST_VERSION:
+            self._older.add(node)
+        else:
+            self._older.discard(node)
         return doorstep
 
     # ---- accepting -------------------------------------------------------------------------------

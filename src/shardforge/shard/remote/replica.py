@@ -16,7 +16,18 @@ from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.shard.application import Prepared, nothing_prepared
-from shardforge.shard.command import Clear, Command, Commit, CommitRecord, Ingest, Link, Numbered, Resolve, Split
+from shardforge.shard.command import (
+    Assemble,
+    Clear,
+    Command,
+    Commit,
+    CommitRecord,
+    Ingest,
+    Link,
+    Numbered,
+    Resolve,
+    Split,
+)
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.proposals import Done
 from shardforge.shard.remote.calls import (
@@ -232,6 +243,8 @@ class RemoteReplica:
             elif command.timestamp:
                 for key in command.keys:
                     wrote(key, command.timestamp, values[key])
+        elif isinstance(command, Assemble):
+            self.cache.forget([key for key, _ in command.command.writes])
         elif isinstance(command, Clear | Ingest | Link):
             self.cache.clear()
 

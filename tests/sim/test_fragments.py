@@ -1,0 +1,56 @@
+"""Simulated clusters in which nearly every row is so large that it goes through the log in fragments."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from shardforge.shard.command import Outcome
+from shardforge.sim.run import simulate
+from shardforge.txn import fragments
+from shardforge.txn.fragments import Fragments
+from tests.sim.seeds import assert_noticed
+
+
+@pytest.fixture(autouse=True)
+def begun(monkeypatch: pytest.MonkeyPatch) -> list[Fragments]:
+    """The values that went in fragments."""
+    found: list[Fragments] = []
+    begin = Fragments.begin
+
+    def noted(self: Fragments) -> None:
+        found.append(self)
+        begin(self)
+
+    monkeypatch.setattr(fragments, "FRAGMENT_BYTES", 4)
+    monkeypatch.setattr(Fragments, "begin", noted)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("seed", "how"),
+    [
+        (1, {"workload": "append"}),
+        (2, {"workload": "bank", "streaming": True}),
+        (3, {"workload": "bank", "nodes": 5, "faults": ("move", "split", "crash")}),
+    ],
+)
+def test_commits_are_whole_and_in_order_under_faults(seed: int, how: dict[str, Any], begun: list[Fragments]) -> None:
+    report = simulate(seed, minutes=0.2, **how)
+    assert not report.violations, report
+    assert len(begun) > 50
+
+
+def test_a_lost_fragment_that_counts_as_the_whole_commit_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    ordered = Fragments._ordered
+
+    def believed(self: Fragments, outcome: Outcome) -> None:
+        if outcome is Outcome.APPLIED or self._failed:
+            ordered(self, outcome)
+        else:
+            self._failed = True
+            self._done(Outcome.APPLIED)
+
+    monkeypatch.setattr(Fragments, "_ordered", believed)
+    assert_noticed(2, workload="counter", faults=("move", "crash", "partition"))
