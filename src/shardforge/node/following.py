@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
 from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
@@ -19,7 +19,7 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.node.calls import Calls, Method
 from shardforge.ports import Clock
 from shardforge.shard.host import Host
-from shardforge.sql.catalog.following import FollowerCatalog
+from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, PlanCache
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry import Telemetry
@@ -155,12 +155,10 @@ class Following:
 
     # ---- who is answered here --------------------------------------------------------------------
 
-    def known(self) -> Instance | None:
-        """The instance as far as it can be had without waiting; None where nothing is known to be closed."""
+    def defaults(self, user: str, database: str) -> Mapping[str, str]:
+        """What was set a while ago for a role's sessions in a database; nothing where no timestamp is closed yet."""
         follower = self._followed()
-        if follower is not None and follower.ready(None) and self.instance is None:
-            self.instance = self._made(follower)
-        return self.instance
+        return defaults_of(follower, user, database) if follower is not None and follower.ready(None) else {}
 
     async def ready(self, level: str) -> Instance | None:
         """The instance for a session of that level, "bounded" or "eventual"; None where there is none."""
@@ -170,7 +168,11 @@ class Following:
         age_us_max = self._config.replication.max_staleness_ms * 1000
         if not await follower.wait_ready(None if level == "eventual" else age_us_max):
             return None
-        return self.known() if self._follower is follower else None
+        if self._follower is not follower:
+            return None
+        if self.instance is None and follower.ready(None):
+            self.instance = self._made(follower)
+        return self.instance
 
     def _followed(self) -> FollowerStore | None:
         if self._follower is None and self._host.replicas and holds_all(self._host):

@@ -50,10 +50,7 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
     if following is None or sessions.serves:
         return None
     cluster = sessions.config.replication.consistency_level
-    known = following.known()
-    role = None if known is None else known.catalog.role_named(user)
-    own = {} if known is None or role is None else session_defaults(known.catalog.database_named(database), role)
-    level = level_for(given, own, cluster)
+    level = level_for(given, following.defaults(user, database), cluster)
     if level == "strong":
         return None
     instance = await following.ready(level)

@@ -75,8 +75,8 @@ class FollowerSessions(Protocol):
         """What they run on; None while there are none."""
         ...
 
-    def known(self) -> Instance | None:
-        """The same, made now if this node can tell without waiting what there was a while ago."""
+    def defaults(self, user: str, database: str) -> Mapping[str, str]:
+        """What was set for a role's sessions in a database, as far as this node can tell without waiting."""
         ...
 
     async def ready(self, level: str) -> Instance | None:

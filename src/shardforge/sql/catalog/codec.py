@@ -68,6 +68,11 @@ OID_COUNTER: Final = meta_key("counter", "oid")
 LOGIN_KEY: Final = meta_key("login", "key")
 
 
+def kind_prefix(kind: str) -> bytes:
+    """What the keys of all descriptors of a kind begin with."""
+    return meta_key("catalog", kind)
+
+
 def descriptor_key(kind: str, database_id: int, oid: int) -> bytes:
     """Where an object's descriptor lives."""
     return meta_key("catalog", kind, database_id, oid)

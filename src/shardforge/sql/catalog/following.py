@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables
+from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage import mvcc
@@ -21,6 +23,34 @@ from shardforge.txn.following import FollowerStore
 
 _START = codec.CATALOG_PREFIX
 _END = prefix_end(_START)
+
+
+def defaults_of(store: FollowerStore, user: str, database: str) -> dict[str, str]:
+    """What is set for a role's sessions in a database, as of the store's timestamp. No other object is read."""
+    role, found = _named(store, "role", user), _named(store, "database", database)
+    if not isinstance(role, Role):
+        return {}
+    return session_defaults(found if isinstance(found, Database) else None, role)
+
+
+def _named(store: FollowerStore, kind: str, name: str) -> Descriptor | None:
+    start, sought = codec.kind_prefix(kind), name.encode()
+    for row in _rows(store, start, prefix_end(start), store.timestamp):
+        if sought in row and (descriptor := codec.decode_row(row)[1]).name == name:
+            return descriptor
+    return None
+
+
+def _parts(store: FollowerStore, start: bytes, end: bytes) -> Iterator[tuple[FollowedShard, bytes, bytes]]:
+    for shard, low, high in store.router.shards_of(start, end):
+        assert isinstance(shard, FollowedShard), "the store has no others"
+        yield shard, low, high
+
+
+def _rows(store: FollowerStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
+    for shard, low, high in _parts(store, start, end):
+        for _, _, value in shard.open_scan(low, high, timestamp, reverse=False):
+            yield value
 
 
 class FollowerCatalog(CatalogStore):
@@ -33,22 +63,22 @@ class FollowerCatalog(CatalogStore):
         self._as_of = Timestamp(0)
         self._seen: list[int] = []
         """Up to which entries of its shards nothing is newer than `_as_of`; empty: something may be."""
+        self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
+        """By their rows: a change of one table does not decode all others again."""
         self.follow(store.timestamp)
         store.moved = self.follow
 
     def follow(self, timestamp: Timestamp) -> None:
         """Be as of `timestamp` from now on; the same snapshots stay when nothing was changed until then."""
         if self._changed(timestamp):
-            self.adopt(list(self._descriptors(timestamp)))
+            known = self._decoded
+            rows = _rows(self._store, _START, _END, timestamp)
+            self._decoded = {row: known.get(row) or codec.decode_row(row) for row in rows}
+            self.adopt([(KIND_OF[type(found)], database, found) for database, found in self._decoded.values()])
         self._as_of = timestamp
 
-    def _parts(self) -> Iterator[tuple[FollowedShard, bytes, bytes]]:
-        for shard, low, high in self._store.router.shards_of(_START, _END):
-            assert isinstance(shard, FollowedShard), "the store has no others"
-            yield shard, low, high
-
     def _changed(self, timestamp: Timestamp) -> bool:
-        parts = list(self._parts())
+        parts = list(_parts(self._store, _START, _END))
         applied = [shard.applied for shard, _, _ in parts]
         if applied == self._seen:
             return False
@@ -61,9 +91,3 @@ class FollowerCatalog(CatalogStore):
     def _since(self, shard: FollowedShard, low: bytes, high: bytes) -> Iterator[mvcc.Version]:
         engine = shard.engine_at(shard.kept_from)
         return shard.whole(mvcc.versions_in(engine, low, high, self._as_of, INFINITY))
-
-    def _descriptors(self, timestamp: Timestamp) -> Iterator[tuple[str, int, Descriptor]]:
-        for shard, low, high in self._parts():
-            for _, _, value in shard.open_scan(low, high, timestamp, reverse=False):
-                database_id, descriptor = codec.decode_row(value)
-                yield KIND_OF[type(descriptor)], database_id, descriptor
