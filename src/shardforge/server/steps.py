@@ -10,11 +10,13 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Final
 
+from shardforge.copies import PIECE
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
 from shardforge.server.begun import Begun
-from shardforge.sql.remote.messages import Step, decode_step, pack_answer
+from shardforge.sql.remote.messages import STEP_DECODER, Step, pack_answer
 from shardforge.sql.remote.service import TransactionService, cancelled_step, ended_session
+from shardforge.turns import DeclinedError, tried
 
 STEP: Final = "session.step"
 """Takes a step of the session whose process id comes first."""
@@ -60,7 +62,7 @@ class Steps:
         """Take a step: at once, unless it has to wait."""
         service = self._service(node, body[:ID_BYTES])
         self._answers.pop(service, None)
-        answer = self._answers[service] = _answer(service, decode_step(body[ID_BYTES:]))
+        answer = self._answers[service] = _answer(service, body)
         return answer
 
     def grant(self, node: NodeId, body: bytes) -> bytes:
@@ -85,10 +87,18 @@ class Steps:
         return answer
 
 
-def _answer(service: TransactionService, step: Step) -> bytes | asyncio.Future[bytes]:
-    locked = service.lock_now(step)
-    if locked is not None:
-        return pack_answer(service.news(), locked)
+def _answer(service: TransactionService, body: bytes) -> bytes | asyncio.Future[bytes]:
+    if len(body) > PIECE:
+        return _taken(service, memoryview(body)[ID_BYTES:])
+    step: Step = STEP_DECODER.decode(body[ID_BYTES:])
+    try:
+        locked = tried(service.lock_now, step)
+    except DeclinedError:  # the row is large
+        locked = None
+    return _taken(service, step) if locked is None else pack_answer(service.news(), locked)
+
+
+def _taken(service: TransactionService, step: Step | memoryview) -> bytes | asyncio.Future[bytes]:
     begun = Begun(service.take(step))
     if not begun.ended:
         return asyncio.ensure_future(_rest(begun))

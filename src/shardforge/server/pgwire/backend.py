@@ -39,6 +39,11 @@ def message(kind: bytes, body: bytes) -> bytes:
     return _HEADER(kind, len(body) + 4) + body
 
 
+def header(kind: bytes, size: int) -> bytes:
+    """What stands before a body of so many bytes."""
+    return _HEADER(kind, size + 4)
+
+
 def authentication(code: int, data: bytes = b"") -> bytes:
     """An authentication request: 10 SASL, 11 SASL continue, 12 SASL final."""
     return message(b"R", _INT32(code) + data)

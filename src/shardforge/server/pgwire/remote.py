@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import turns
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.server.formats import decoded
+from shardforge.server.formats import LARGE_BYTES, decoded
 from shardforge.server.pgwire import backend, frontend, replay
 from shardforge.server.pgwire.conversation import (
     BIND,
@@ -50,6 +50,10 @@ if TYPE_CHECKING:
 
 AHEAD_BYTES_MAX: Final = 1 << 16
 """A message that is larger is not looked into before its turn."""
+TEXT_BYTES_MAX: Final = 1 << 15
+"""A longer statement is read by the leader alone. Most have many rows of VALUES, which would run there anyway."""
+PASSED_AT_ONCE: Final = 1000
+"""Messages: some two milliseconds."""
 _ENDING: Final = (SYNC, QUERY, FUNCTION_CALL)
 _NO_MESSAGE: Final = (SYNC, b"")
 _COMMITS: Final = re.compile(rb"\s*(commit|end)\s*;?\s*\0", re.IGNORECASE)
@@ -266,7 +270,7 @@ class RemoteConversation(Conversation):
             self._batch = ()
             return answered
         for count, (kind, body) in enumerate(messages):
-            if kind == TERMINATE:
+            if kind == TERMINATE or count == PASSED_AT_ONCE:
                 return count
             self._journal.sent((kind, body))
             self._pass(kind, body)
@@ -280,8 +284,8 @@ class RemoteConversation(Conversation):
         """Whether a message asks for nothing but this statement."""
         if kind == BIND:
             kind, body = PARSE, self._journal.statements.get(_statement_of(body), b"\0")
-        text = body.partition(b"\0")[2] if kind == PARSE else body
-        return kind in (PARSE, QUERY) and statement.match(text) is not None
+        start = body.find(b"\0") + 1 if kind == PARSE else 0
+        return kind in (PARSE, QUERY) and statement.match(body, start) is not None
 
     def _ready(self) -> None:
         while self._journaled < len(self._batch):  # the journal has yet to hear of what this answers
@@ -391,6 +395,8 @@ class RemoteConversation(Conversation):
         name = _name(body)
         if name and name in self._journal.statements:
             raise QueryError(f'prepared statement "{name.decode()}" already exists', "42P05")
+        if len(body) > TEXT_BYTES_MAX:
+            raise LeaderNeededError
         try:
             super()._parse(body)
         except DatabaseError:  # the name is taken, or the statement is one too many
@@ -404,6 +410,8 @@ class RemoteConversation(Conversation):
         portal, statement = _name(body), _statement_of(body)
         if portal:
             raise LeaderNeededError  # it may be read in portions, between other statements
+        if len(body) > LARGE_BYTES:
+            raise LeaderNeededError  # its values would only travel there in another form
         known = statement.decode()
         if known not in self.session.prepared:
             self._prepare_too(known, self._statements.there.get(statement) or self._statements.here.get(statement))
@@ -428,7 +436,7 @@ class RemoteConversation(Conversation):
 
     def _prepare_too(self, name: str, body: bytes | None) -> None:
         """Prepare here what the leader has prepared, or what the client had before it had this leader."""
-        if body is None:
+        if body is None or len(body) > TEXT_BYTES_MAX:
             return
         message = frontend.read_parse(body)
         prepared = self.session.prepare(message.query, message.parameter_types)
@@ -455,13 +463,13 @@ class RemoteConversation(Conversation):
 
     def _query_now(self, body: bytes) -> bool:
         """Find out whether a simple query wants a read index. It is answered by `_simple_query`."""
-        if self._remote.index is None and self._remote.open and not self._passing:
+        if self._remote.index is None and self._remote.open and not self._passing and len(body) <= TEXT_BYTES_MAX:
             known = self.session.cached(frontend.read_query(body))
             self.wants_index = known is not None and self._remote.reads_replicas(known)
         return False
 
     async def _carry_out(self, kind: int, body: bytes) -> None:
-        if kind == FUNCTION_CALL:
+        if kind == FUNCTION_CALL or (kind == QUERY and len(body) > TEXT_BYTES_MAX):
             raise LeaderNeededError
         if kind == CLOSE and body != b"P\0":
             name = _name(body[1:])
@@ -503,16 +511,17 @@ class RemoteConversation(Conversation):
 
     async def _simple_query(self, text: str) -> None:
         self._check_text()
-        known = self.session.cached(text) or await turns.paced(self._prepared(text))
+        known = self.session.cached(text) or await turns.in_turns(self._prepared, text)
         if known is None or known.parameter_types or not self._remote.takes(known):
             raise LeaderNeededError
         self._bound, self._portal_here = None, False
         self._statements.drop_unnamed()
         await super()._simple_query(text)
 
-    async def _prepared(self, text: str) -> Prepared | None:
-        """A text's single statement."""
-        return self.session.prepare(text)
+    def _prepared(self, text: str) -> Prepared | None:
+        """A text's single statement, if it may run here."""
+        prepared = self.session.prepare(text)
+        return prepared if prepared is not None and self._remote.takes(prepared) else None
 
     async def close(self) -> None:
         """The connection ends: so does the leader's session."""
@@ -526,7 +535,8 @@ async def _raised(error: DatabaseError) -> None:
 
 def _statement_of(bind: bytes) -> bytes:
     """The name of the statement that a Bind message names."""
-    return _name(bind[bind.find(b"\0") + 1 :])
+    start = bind.find(b"\0") + 1
+    return bind[start : bind.find(b"\0", start)]
 
 
 def _name(body: bytes) -> bytes:

@@ -14,6 +14,8 @@ from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.session.prepared import Prepared
 
 _DEALLOCATES: Final = re.compile(rb"\bdeallocate\b", re.IGNORECASE)
+_SEARCHED_BYTES_MAX: Final = 1 << 16
+"""To send the names costs less than to search a longer text."""
 
 
 class RemoteStatements:
@@ -49,7 +51,7 @@ class RemoteStatements:
 
     def before(self, text: bytes) -> None:
         """The leader is about to run a text: for DEALLOCATE it has to know which statements there are."""
-        if self._upstream.replays and _DEALLOCATES.search(text) is not None:
+        if self._upstream.replays and (len(text) > _SEARCHED_BYTES_MAX or _DEALLOCATES.search(text) is not None):
             self._upstream.pass_on(NAMES, b"".join([name + b"\0" for name in self.here]))
 
     def forget(self, name: bytes) -> None:

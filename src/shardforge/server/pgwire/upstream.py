@@ -13,13 +13,26 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final, Protocol, cast
 
+from shardforge.copies import gathered
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
+from shardforge.packing import packed
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP
-from shardforge.sql.remote.messages import News, Permit, decode_news, decode_permit, unpack_answer
+from shardforge.sql.remote.messages import (
+    Encoded,
+    News,
+    Permit,
+    Step,
+    decode_news,
+    decode_permit,
+    encode,
+    is_large,
+    unpack_answer,
+)
 from shardforge.sql.remote.transaction import LeaderLostError
+from shardforge.turns import in_turns
 
 GIVE_UP_SECONDS: Final = 5.0
 """How long a step that is cancelled may take until the leader has said how it ended."""
@@ -34,6 +47,8 @@ _READY, _ERROR, _AUTHENTICATION = b"ZER"
 _PARSE, _CLOSE = b"PC"
 _UNANSWERED, _ENDED = "08006", "57P01"
 """What a call that nobody answers ends with, and one of a session that has ended."""
+_FOLLOWED: Final = b"PBDECd"
+"""Messages of a client that others follow. They leave together, at the end of the turn at the latest."""
 _COMPLETED: Final = b"123"
 """ParseComplete, BindComplete, CloseComplete."""
 _READ_HERE: Final = frozenset((NEWS, TICKET, PERMIT, IGNORED, FORGOTTEN, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
@@ -109,6 +124,8 @@ class Upstream(asyncio.Protocol):
         self.lost = False
         self.said_why = False
         """Whether the client has been told why the leader ends the connection."""
+        self._unwritten: list[bytes] = []
+        self._unwritten_bytes = 0
         self._rest = b""
         self._left = 0
         """So much of a message that was begun is still to be passed on."""
@@ -275,11 +292,20 @@ class Upstream(asyncio.Protocol):
             self._expected.append((kind, body, hidden))
         elif kind in b"QSF":
             self._expected.append(None)
-        self._write(bytes((kind,)), body)
+        first = not self._unwritten
+        self._unwritten += (backend.header(bytes((kind,)), len(body)), body)
+        self._unwritten_bytes += len(body)
+        if kind not in _FOLLOWED:
+            self._write()
+        elif first:
+            asyncio.get_running_loop().call_soon(self._write)
 
-    def _write(self, kind: bytes, body: bytes) -> None:
-        if self.transport is not None and not self.transport.is_closing():
-            self.transport.write(backend.message(kind, body))
+    def _write(self) -> None:
+        pieces, size = self._unwritten, self._unwritten_bytes
+        self._unwritten, self._unwritten_bytes = [], 0
+        if pieces and self.transport is not None and not self.transport.is_closing():
+            for data in gathered(pieces, size):
+                self.transport.write(data)
 
     async def settle(self) -> None:
         """Return when the leader has taken all steps, so that what goes over this connection comes behind them."""
@@ -290,20 +316,21 @@ class Upstream(asyncio.Protocol):
         assert self.news is not None, "logged in"
         return self.news.process_id.to_bytes(ID_BYTES, "big")
 
-    def tell(self, step: bytes) -> None:
+    def tell(self, step: Step) -> None:
         """A step whose answer nobody waits for."""
         if not self.lost:
-            self._told = self._call(STEP, self._number() + step, inf)
+            self._told = self._call(STEP, self._number() + encode(step), inf)
             self._told.add_done_callback(_forget)
 
-    async def ask(self, step: bytes, *, decides: bool = False) -> bytes:
+    async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         """See `Leader`. Cancelled, it has the leader's work cancelled too, and ends when that has ended."""
+        body = await in_turns(packed, step, self._number()) if is_large(step) else self._number() + encode(step)
         if self.lost:
             raise LeaderLostError(asked=False)
         given_up, found = False, b""
         try:
             try:
-                self._asked = self._call(STEP, self._number() + step, inf)
+                self._asked = self._call(STEP, body, inf)
                 found = await self._asked
             except asyncio.CancelledError:
                 given_up = True
@@ -344,6 +371,7 @@ class Upstream(asyncio.Protocol):
     def close(self) -> None:
         """End the connection."""
         self._registry.pop(self, None)
+        self._write()
         if self.transport is not None:
             self.transport.close()
 

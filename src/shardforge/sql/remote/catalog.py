@@ -11,7 +11,7 @@ from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.snapshot import Change, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.remote import messages
-from shardforge.sql.remote.messages import Define, Definition, Definitions, Step, encode
+from shardforge.sql.remote.messages import Define, Definition, Definitions, Encoded, Step
 from shardforge.sql.remote.transaction import Leader, RemoteCoordinator
 from shardforge.txn.writes import WriteMemory
 
@@ -19,10 +19,10 @@ from shardforge.txn.writes import WriteMemory
 class _Nobody:
     """A catalog asks for nothing by itself."""
 
-    async def ask(self, step: bytes, *, decides: bool = False) -> bytes:
+    async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         raise AssertionError("sessions ask")
 
-    def tell(self, step: bytes) -> None:
+    def tell(self, step: Step) -> None:
         raise AssertionError("sessions ask")
 
 
@@ -51,7 +51,7 @@ class RemoteCatalog(CatalogStore):
 
     async def catch_up(self, leader: Leader) -> None:
         """Take over what has changed at the leader."""
-        found = messages.decode_definitions(await leader.ask(encode(Step(Define(self.position)))))
+        found = messages.decode_definitions(await leader.ask(Step(Define(self.position))))
         if found.whole or found.position > self.position:  # else another session was faster
             self._take(found)
 

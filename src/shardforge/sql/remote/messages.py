@@ -11,6 +11,10 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from shardforge.copies import PIECE
+
+Encoded: TypeAlias = bytes | memoryview
+
 STALE: Final = b""
 """The answer to a step that cannot be taken: the catalog, or the transaction, is not what the asker thinks."""
 
@@ -21,7 +25,7 @@ IN_BLOCK: Final = 2
 
 
 class Newest(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The newest committed value of a key, outside a transaction. Answered with a `Value`."""
+    """The newest committed value of a key, outside a transaction. Answered with `Values`."""
 
     key: bytes
 
@@ -137,7 +141,6 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     """Position of the catalog that the first of those was bound to."""
 
 
-Value: TypeAlias = tuple[bytes | None]
 Values: TypeAlias = list[bytes | None]
 Rows: TypeAlias = list[tuple[bool, bool, bytes | None]]
 """For each key: whether it is locked, whether the row has changed since the statement's snapshot, and its value."""
@@ -208,6 +211,11 @@ class Permit(msgspec.Struct, frozen=True, array_like=True):
     """Whether the client's node has all answers to the batch, but for ReadyForQuery."""
 
 
+def is_large(step: Step) -> bool:
+    """Whether copying what it writes takes long."""
+    return bool(step.writes) and sum([len(value) for _, value, _ in step.writes if value is not None]) > PIECE
+
+
 def commit_number(chance: Random) -> int:
     """A number for a commit; never 0."""
     return chance.getrandbits(63) | 1
@@ -218,20 +226,21 @@ def pack_answer(news: bytes, answer: bytes) -> bytes:
     return len(news).to_bytes(4, "big") + news + answer
 
 
-def unpack_answer(data: bytes) -> tuple[bytes, bytes]:
-    """The news and the answer."""
+def unpack_answer(data: bytes) -> tuple[bytes, Encoded]:
+    """The news and the answer. A large answer is not copied."""
     end = 4 + int.from_bytes(data[:4], "big")
-    return data[4:end], data[end:]
+    return data[4:end], data[end:] if len(data) <= PIECE else memoryview(data)[end:]
 
 
 encode = msgspec.msgpack.Encoder().encode
-decode_step = msgspec.msgpack.Decoder(Step).decode
 decode_news = msgspec.msgpack.Decoder(News).decode
 decode_permit = msgspec.msgpack.Decoder(Permit).decode
-decode_value = msgspec.msgpack.Decoder(Value).decode
-decode_values = msgspec.msgpack.Decoder(Values).decode
-decode_rows = msgspec.msgpack.Decoder(Rows).decode
 decode_numbers = msgspec.msgpack.Decoder(Numbers).decode
-decode_page = msgspec.msgpack.Decoder(Page).decode
 decode_definitions = msgspec.msgpack.Decoder(Definitions).decode
-decode_truth = msgspec.msgpack.Decoder(bool).decode
+
+# These may hold large values (`packing`).
+STEP_DECODER: Final = msgspec.msgpack.Decoder(Step)
+VALUES_DECODER: Final = msgspec.msgpack.Decoder(Values)
+ROWS_DECODER: Final = msgspec.msgpack.Decoder(Rows)
+PAGE_DECODER: Final = msgspec.msgpack.Decoder(Page)
+TRUTH_DECODER: Final = msgspec.msgpack.Decoder(bool)

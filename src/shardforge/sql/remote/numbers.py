@@ -7,7 +7,7 @@ from typing import Final
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sequences import SequenceStore
 from shardforge.sql.remote import messages
-from shardforge.sql.remote.messages import Draw, Reserve, Step, encode
+from shardforge.sql.remote.messages import Draw, Reserve, Step
 from shardforge.sql.remote.transaction import LeaderNeededError, RemoteCoordinator
 
 ROWIDS: Final = 256
@@ -26,14 +26,14 @@ class RemoteNumbers(SequenceStore):
 
         Raises LeaderNeededError when the statement is bound to an older catalog.
         """
-        answer = await self._remote.leader.ask(encode(Step(Draw(sequence.id, 1), self._remote.position)))
+        answer = await self._remote.leader.ask(Step(Draw(sequence.id, 1), self._remote.position))
         if not answer:
             raise LeaderNeededError
         self.give(sequence, messages.decode_numbers(answer)[0])
 
     async def rowid_block(self, storage_id: int, wanted: int) -> int:
         """So many row numbers that nobody else has, one after the other: the first."""
-        answer = await self._remote.leader.ask(encode(Step(Reserve(storage_id, wanted))))
+        answer = await self._remote.leader.ask(Step(Reserve(storage_id, wanted)))
         return messages.decode_numbers(answer)[0]
 
     async def reserve_rowids(self, storage_id: int, wanted: int = ROWIDS) -> None:

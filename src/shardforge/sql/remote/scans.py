@@ -6,20 +6,19 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import cast
 
-from shardforge.sql.remote import messages
-from shardforge.sql.remote.messages import More, Scan
+from shardforge.sql.remote.messages import PAGE_DECODER, More, Page, Scan
 from shardforge.sql.session.outcome import Row
 from shardforge.txn.reads import Chunk
 
 
-async def pages(ask: Callable[..., Awaitable[bytes]], scan: Scan) -> AsyncGenerator[Chunk, None]:
+async def pages(ask: Callable[..., Awaitable[Page]], scan: Scan) -> AsyncGenerator[Chunk, None]:
     """The rows of a scan. The leader has the transaction's writes first, and its answers have them in."""
-    page = messages.decode_page(await ask(scan, written=True))
+    page = await ask(scan, PAGE_DECODER, written=True)
     while page.rows:
         yield page.rows
         if not page.more:
             return
-        page = messages.decode_page(await ask(More(page.more)))
+        page = await ask(More(page.more), PAGE_DECODER)
 
 
 async def begun(batches: AsyncIterator[list[Row]]) -> AsyncIterator[list[Row]]:

@@ -16,6 +16,7 @@ from shardforge.sql.functions.registry import module_of
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import FUNCTION_ROWS
 from shardforge.sql.session.prepared import Prepared
+from shardforge.turns import breathe
 
 ROWS_MAX: Final = 500
 """A scan that may read more rows runs where they are."""
@@ -76,23 +77,20 @@ _KINDS: Final = frozenset({"TRANS_STMT_BEGIN", "TRANS_STMT_START", "TRANS_STMT_C
 
 def _parts(plan: Any) -> Iterator[Any]:
     """The nodes of a plan and of its expressions; of what is changed only what the change itself evaluates."""
-    if isinstance(plan, nodes.TableChange):
-        yield plan
-        for inner in (plan.generated, plan.checks, plan.check_options, plan.domains):
-            yield from walk.nodes(inner)
-        yield from walk.nodes(tuple(plan.defaults.values()))
-        yield from walk.nodes(tuple(plan.index_predicates.values()))
-        yield from walk.nodes(tuple(plan.index_expressions.values()))
-        return
-    if isinstance(plan, tuple | list):
-        for item in plan:
-            yield from _parts(item)
-        return
-    names = walk.field_names(type(plan))
-    if names is not None:
-        yield plan
-        for name in names:
-            yield from _parts(getattr(plan, name))
+    left = [plan]
+    while left:
+        part = left.pop()
+        if isinstance(part, nodes.TableChange):
+            yield part
+            evaluated = (part.defaults, part.index_predicates, part.index_expressions)
+            yield from walk.nodes((part.generated, part.checks, part.check_options, part.domains))
+            yield from walk.nodes([tuple(expressions.values()) for expressions in evaluated])
+        elif isinstance(part, tuple | list):
+            left += part
+        elif not isinstance(part, tree.Const) and (names := walk.field_names(type(part))) is not None:
+            yield part
+            left += [getattr(part, name) for name in names]
+            breathe()
 
 
 def _is_here(part: Any) -> bool:

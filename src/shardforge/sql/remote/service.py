@@ -10,8 +10,10 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Final
 
+from shardforge.copies import PIECE, joined
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, serialization_failure
 from shardforge.ids import NodeId
+from shardforge.packing import packed, unpacked
 from shardforge.sql.catalog import codec, descriptors
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -20,6 +22,7 @@ from shardforge.sql.remote.messages import (
     FIRST,
     IN_BLOCK,
     STALE,
+    STEP_DECODER,
     Commit,
     Define,
     Definition,
@@ -44,11 +47,12 @@ from shardforge.sql.remote.messages import (
 from shardforge.sql.session import temporary
 from shardforge.sql.session.cursors import settle, unsettled
 from shardforge.sql.session.session import Session
+from shardforge.turns import in_turns, paced
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 from shardforge.txn.writes import WriteBuffer
 
 PAGE_ROWS: Final = 1024
-"""A page of a scan has so many rows at least, unless there are fewer."""
+"""A page of a scan has so many rows at least, unless there are fewer or they are large."""
 
 _STRENGTHS: Final = tuple(LockStrength)
 _POLICIES: Final = {policy.value: policy for policy in WaitPolicy}
@@ -180,29 +184,39 @@ class TransactionService:
             lock = transaction.lock_now(request.keys[0], _STRENGTHS[request.strength])
         except DatabaseError:
             return None  # it is raised again, and the statement fails then
-        if lock is None:
+        if lock is None or (lock.value is not None and len(lock.value) > PIECE):
             return None
         self._rests()
         return encode([(lock.granted, lock.changed, lock.value)])
 
-    async def take(self, step: Step) -> bytes:
-        """Take a step: the session's news, and the answer. Raises what the step raises: the statement has failed."""
+    async def take(self, step: Step | memoryview) -> bytes:
+        """Take a step: the session's news, and the answer. Raises what the step raises: the statement has failed.
+
+        A large step is still to be decoded.
+        """
         self.busy = True
         failure: BaseException | None = None
-        answer = b""
+        answer, large = b"", False
         try:
             try:
+                if isinstance(step, memoryview):
+                    step = await in_turns(unpacked, step, STEP_DECODER)
+                assert isinstance(step, Step), "it is decoded"
                 answer = await self.answer(step)
+                large = len(answer) > PIECE
+                if large:  # news wait for the next answer: a cancellation here would lose them
+                    answer = await in_turns(joined, (messages.pack_answer(b"", b""), answer))
             except (asyncio.CancelledError, Exception) as error:  # noqa: BLE001 - it is raised again
                 failure = error
             if failure is not None:
                 # The other node takes the block for ended when its commit fails, however early that is.
-                await (self._session.rollback() if isinstance(step.request, Commit) else self._session.fail())
+                commits = isinstance(step, Step) and isinstance(step.request, Commit)
+                await (self._session.rollback() if commits else self._session.fail())
                 raise self._told_of(failure)
         finally:
             self.busy = False
             self._rests()
-        return messages.pack_answer(self.news(), answer)
+        return answer if large else messages.pack_answer(self.news(), answer)
 
     def _told_of(self, failure: BaseException) -> BaseException:
         """What the other node is told of a step that has failed."""
@@ -216,7 +230,7 @@ class TransactionService:
         """The answer to a step."""
         request = step.request
         if isinstance(request, Newest):
-            return await self._newest(step, request.key)
+            return await paced(self._newest(step, request.key))
         if isinstance(request, (Leave, Rollback, Fail)):
             return await self._ended(request, in_block=bool(step.flags & IN_BLOCK))
         if isinstance(request, Resume):
@@ -244,7 +258,7 @@ class TransactionService:
             if self._session.open_transaction is not None:
                 self._session.open_transaction.number = request.number
             return encode(await self._session.commit())
-        return await self._asked(request)
+        return await paced(self._asked(request))
 
     async def _ended(self, request: Leave | Rollback | Fail, *, in_block: bool) -> bytes:
         session = self._session
@@ -267,7 +281,8 @@ class TransactionService:
             return STALE
         coordinator = session.instance.store.coordinator
         found = coordinator.newest_now(key)
-        return encode((found[1] if found is not None else await coordinator.read_latest(key),))
+        values = [found[1] if found is not None else await coordinator.read_latest(key)]
+        return _encoded(values, _size(values))
 
     async def _admitted(self, step: Step) -> bool:
         """Take what the step carries: writes, the beginning of a statement, table locks.
@@ -353,9 +368,11 @@ class TransactionService:
             strength, keys = _STRENGTHS[request.strength], request.keys
             alone = transaction.lock_now(keys[0], strength) if _is_plain(request) else None
             held = [alone] if alone else await transaction.lock(keys, strength, _POLICIES[request.policy])
-            return encode([(lock.granted, lock.changed, lock.value) for lock in held])
+            size = _size([lock.value for lock in held])
+            return _encoded([(lock.granted, lock.changed, lock.value) for lock in held], size)
         if isinstance(request, Read):
-            return encode(await transaction.get_many(request.keys))
+            values = await transaction.get_many(request.keys)
+            return _encoded(values, _size(values))
         if isinstance(request, Scan):
             if request.limit is None:
                 rows = transaction.scan_spans(request.spans, reverse=request.reverse)
@@ -374,10 +391,12 @@ class TransactionService:
     async def _page(self, scan: int) -> bytes:
         rows = self._scans[scan]
         found: list[tuple[bytes, bytes]] = []
+        size = 0
         async for chunk in rows:
             found += chunk
-            if len(found) >= PAGE_ROWS:
-                return encode(Page(scan, found))
+            size += _size([value for _, value in chunk])
+            if len(found) >= PAGE_ROWS or size > PIECE:
+                return _encoded(Page(scan, found), size)
         del self._scans[scan]
         return encode(Page(0, found))
 
@@ -415,6 +434,15 @@ class TransactionService:
             True,
             [_definition(kind, database, found.id, found) for kind, database, found in await catalog.read_all()],
         )
+
+
+def _size(values: Sequence[bytes | None]) -> int:
+    return sum([len(value) for value in values if value is not None])
+
+
+def _encoded(answer: object, size: int) -> bytes:
+    """An answer whose values have so many bytes."""
+    return encode(answer) if size <= PIECE else packed(answer)
 
 
 def _is_plain(request: Lock) -> bool:

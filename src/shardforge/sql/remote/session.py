@@ -17,7 +17,7 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.functions.draws import DRAWS_MAX, Draw
 from shardforge.sql.remote.catalog import RemoteCatalog
-from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Step, commit_number, encode
+from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Step, commit_number
 from shardforge.sql.remote.numbers import RemoteNumbers
 from shardforge.sql.remote.replicas import LargeQueriesAtLeader, Outcomes, Replicas, only_reads
 from shardforge.sql.remote.scans import begun
@@ -153,9 +153,9 @@ class RemoteSession(Session):
         self.settings.resume(settings)
         self.draws.recorded += draws
         self.transaction_us = began_us or self.transaction_us
-        await leader.ask(encode(Step(Resume(settings, draws, began_us))))
+        await leader.ask(Step(Resume(settings, draws, began_us)))
         if self.status == "E":
-            leader.tell(encode(Step(Fail(), flags=IN_BLOCK)))
+            leader.tell(Step(Fail(), flags=IN_BLOCK))
 
     @property
     def is_old(self) -> bool:
@@ -426,7 +426,7 @@ class RemoteSession(Session):
             known = transaction.known
             transaction.abandon()
         if known or self.in_block:
-            self._remote.leader.tell(encode(Step(Fail(), flags=IN_BLOCK if self.in_block else 0)))
+            self._remote.leader.tell(Step(Fail(), flags=IN_BLOCK if self.in_block else 0))
         if self.in_block:
             self.status = "E"
         else:

@@ -6,19 +6,28 @@ writes in it, at a statement that runs there, and at the commit. They stay here 
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
-from shardforge.errors import ConsensusError, QueryError, TransactionError
+from msgspec.msgpack import Decoder
+
+from shardforge.copies import PIECE
+from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
+from shardforge.packing import unpacked
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.router import Router
 from shardforge.sql.remote import messages
 from shardforge.sql.remote.messages import (
     FIRST,
     IN_BLOCK,
+    ROWS_DECODER,
+    TRUTH_DECODER,
+    VALUES_DECODER,
     Commit,
+    Encoded,
     Hold,
     Leave,
     Lock,
@@ -26,11 +35,11 @@ from shardforge.sql.remote.messages import (
     Read,
     Rollback,
     Step,
-    encode,
 )
 from shardforge.sql.remote.scans import pages
 from shardforge.sql.session.table_use import TableUse
 from shardforge.storage.newest_cache import Entry
+from shardforge.turns import in_turns
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Coordinator, Isolation, Locked, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.reads import Chunk
@@ -73,14 +82,14 @@ def ended() -> TransactionError:
 class Leader(Protocol):
     """The way to the node that holds a session."""
 
-    async def ask(self, step: bytes, *, decides: bool = False) -> bytes:
+    async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         """The answer to a step. Raises DatabaseError: then the leader knows that the statement has failed.
 
         `decides`: the step is a commit. Who cancels that is given the answer all the same if it was too late.
         """
         ...
 
-    def tell(self, step: bytes) -> None:
+    def tell(self, step: Step) -> None:
         """A step that is not answered."""
         ...
 
@@ -130,11 +139,11 @@ class RemoteCoordinator(Coordinator):
 
     async def read_latest(self, key: bytes) -> bytes | None:
         """The newest committed value. Raises LeaderNeededError when the statement is bound to an older catalog."""
-        answer = await self.leader.ask(encode(Step(Newest(key), self.position)))
+        answer = await self.leader.ask(Step(Newest(key), self.position))
         if not answer:
             raise LeaderNeededError
-        value: bytes | None = messages.decode_value(answer)[0]
-        return value
+        values: messages.Values = await in_turns(unpacked, answer, VALUES_DECODER)
+        return values[0]
 
 
 class RemoteTransaction(Transaction):
@@ -216,7 +225,7 @@ class RemoteTransaction(Transaction):
         self._late += self._wanted
         self._wanted = []
 
-    def _step(self, request: messages.Request, *, written: bool) -> bytes:
+    def _step(self, request: messages.Request, *, written: bool) -> Step:
         remote, flags = self._remote, IN_BLOCK if self._remote.in_block else 0
         if self._begins:
             flags |= FIRST
@@ -227,7 +236,7 @@ class RemoteTransaction(Transaction):
             began_us = self.began_us = remote.began_us
         late = self._late if writes else ()
         since = self._late_since
-        step = encode(Step(request, remote.position, flags, self._wanted, writes, began_us, text, late, since))
+        step = Step(request, remote.position, flags, self._wanted, writes, began_us, text, late, since)
         if late:
             self._late = []
         self.known = True
@@ -245,18 +254,18 @@ class RemoteTransaction(Transaction):
             self._forget_writes()
         return told
 
-    async def _ask(self, request: messages.Request, *, written: bool = False) -> bytes:
+    async def _ask(self, request: messages.Request, decoder: Decoder[Any], *, written: bool = False) -> Any:
         """The answer to a request. Raises LeaderNeededError when the catalog has changed since the binding."""
         answer = await self._remote.leader.ask(self._step(request, written=written))
         if not answer:
             self.resume(wrote=False)
             raise LeaderNeededError
-        return answer
+        return decoder.decode(answer) if len(answer) <= PIECE else await in_turns(unpacked, answer, decoder)
 
     async def hold(self, *, queried: bool = False) -> None:
         """Let the leader know all that has happened so far: no statement begins. `queried`: see `Hold`."""
         begins, self._begins = self._begins, False
-        await self._ask(Hold(queried), written=True)
+        await self._ask(Hold(queried), TRUTH_DECODER, written=True)
         self._begins = begins
 
     # ---- reads -----------------------------------------------------------------------------------
@@ -275,7 +284,7 @@ class RemoteTransaction(Transaction):
         missing = [key for key in keys if key not in own] if own else list(keys)
         found: list[bytes | None] = []
         if missing:
-            found = messages.decode_values(await self._ask(Read(missing)))
+            found = await self._ask(Read(missing), VALUES_DECODER)
         if len(missing) == len(keys):
             return found
         others = dict(zip(missing, found, strict=True))
@@ -324,7 +333,7 @@ class RemoteTransaction(Transaction):
             proposes, strength, policy = False, LockStrength.UPDATE, WaitPolicy.BLOCK
         own, held = self.writes.values, self._held
         self.changes = True
-        rows = messages.decode_rows(await self._ask(Lock(keys, strength.value, policy.value)))
+        rows: messages.Rows = await self._ask(Lock(keys, strength.value, policy.value), ROWS_DECODER)
         if len(keys) <= LOCKED_MAX:
             if len(held) + len(keys) > LOCKED_MAX:
                 held.clear()
@@ -400,17 +409,22 @@ class RemoteTransaction(Transaction):
         self._open = self._begins = False
         if not self.changes and self.isolation is Isolation.READ_COMMITTED:
             if self.known:
-                self._remote.leader.tell(encode(Step(Leave())))
+                self._remote.leader.tell(Step(Leave()))
             self.committed = True
             return
+        step = self._step(Commit(self.number), written=True)
         try:
-            answer = await self._remote.leader.ask(self._step(Commit(self.number), written=True), decides=True)
+            answer = await self._remote.leader.ask(step, decides=True)
         except LeaderLostError as lost:
             raise (unknown_outcome() if lost.asked else lost) from None
+        except (CancelledError, DatabaseError):
+            if messages.is_large(step):  # it may have been given up before the leader knew what it asks for
+                self._remote.leader.tell(Step(Rollback()))
+            raise
         finally:
             self.writes.forget()
         assert answer, "a commit begins no statement"
-        self.committed = messages.decode_truth(answer)
+        self.committed = TRUTH_DECODER.decode(answer)
 
     async def rollback(self) -> None:
         """Drop writes and locks. No effect on a transaction that has ended."""
@@ -419,7 +433,7 @@ class RemoteTransaction(Transaction):
             self.writes.forget()
             if self.known:
                 with suppress(LeaderLostError):  # the transaction has ended with its leader
-                    await self._remote.leader.ask(encode(Step(Rollback())))
+                    await self._remote.leader.ask(Step(Rollback()))
 
     def abandon(self) -> None:
         """It goes on at the leader, or has ended there."""
