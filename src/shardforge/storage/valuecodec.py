@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from shardforge import copies
 from shardforge.errors import unsupported
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, bury, parts
 
 Convert = Callable[[Any], Any]
 
@@ -172,7 +172,10 @@ def _json_text(tree: Any) -> str:
             breathe()
             return "{" + inside + "}"
         case list() | tuple():
-            return copies.enclosed("[", [_json_text(item) for part in parts(tree) for item in part], ",", "]")
+            items = [_json_text(item) for part in parts(tree) for item in part]
+            text = copies.enclosed("[", items, ",", "]")
+            bury(items)
+            return text
     raise AssertionError(f"a jsonb tree holds no {type(tree).__name__}")
 
 

@@ -24,12 +24,12 @@ from shardforge.txn.participant import Participant
 from shardforge.txn.remote_filter import RemoteFilter
 
 CHUNK_MIN = 64
-CHUNK_MAX = 4096
+CHUNK_MAX = 1024
 INTENTS_MAX = 4096
 """A scan looks at so many intents together."""
 INTENTS_A_PAGE = 2000
-ROWS_BEFORE_YIELD = 8_192
-"""A scan lets other tasks run after this many rows."""
+ROWS_BEFORE_YIELD = 1024
+"""A scan lets other tasks run after this many rows: some three milliseconds."""
 
 Chunk = list[tuple[bytes, bytes]]
 

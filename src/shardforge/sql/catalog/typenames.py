@@ -126,7 +126,9 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     if "pg_catalog." not in text:
         return text
     text = _FIELD.sub(field, _OPERATOR.sub(operator, text))
-    return _ROUTINE.sub(called, _NAMED.sub(named, _CONSTANT.sub(constant, text)))
+    if STORED_ENUM in text:  # the pattern is tried at every character
+        text = _CONSTANT.sub(constant, text)
+    return _ROUTINE.sub(called, _NAMED.sub(named, text))
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:

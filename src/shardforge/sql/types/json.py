@@ -25,7 +25,7 @@ from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_esc
 from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.jsonpath import format_path, parse_path
 from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, in_order, json_key_order, members_of
-from shardforge.turns import ROWS, breathe, each
+from shardforge.turns import ROWS, breathe, bury, each
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
@@ -151,7 +151,10 @@ def format_tree(tree: JsonTree) -> str:
         inside = ", ".join([f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()])
         breathe()
         return f"{{{inside}}}"
-    return copies.enclosed("[", list(map(format_tree, each(tree))), ", ", "]")
+    items = list(map(format_tree, each(tree)))
+    text = copies.enclosed("[", items, ", ", "]")
+    bury(items)
+    return text
 
 
 def format_jsonb(value: Jsonb) -> str:
