@@ -19,7 +19,7 @@ from shardforge.errors import QueryError, too_deep
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
-from shardforge.turns import breathe, on_thread
+from shardforge.turns import breathe, bury_tree, on_thread
 
 Node: TypeAlias = dict[str, Any]
 
@@ -37,6 +37,19 @@ class Statement:
     node: Node
     text: str
     offset: int = 0
+
+
+class _LongStatement(Statement):
+    """One whose tree is freed little by little."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        bury_tree(self.node)
+
+
+def _statement(node: Node, text: str, offset: int = 0) -> Statement:
+    return (Statement if len(text) <= LONG_TEXT else _LongStatement)(node, text, offset)
 
 
 class _RawStatement(msgspec.Struct):
@@ -121,7 +134,7 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
         return [_show_shards(text, shown[1])]
     found = _tree(text, encoded)
     if len(found) == 1 and not found[0].stmt_location and not found[0].stmt_len:
-        return [Statement(_node(found[0]), text)]
+        return [_statement(_node(found[0]), text)]
     statements = []
     offset = end = 0
     for raw in found:
@@ -131,7 +144,7 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
         part = encoded[start:end]
         own = part.decode("utf-8")
         node = _node(raw if start == 0 else _tree(own, part)[0])
-        statements.append(Statement(node, own, offset))
+        statements.append(_statement(node, own, offset))
         offset += len(own)
     return statements
 
