@@ -39,9 +39,13 @@ def _shown(token: re.Match[str]) -> str:
     return "" if token["comment"] else "?"
 
 
-@lru_cache(maxsize=1024)
 def redacted(text: str) -> str:
     """The text with a question mark for each constant, and without comments."""
-    found = _tokens.sub(_shown, text[:SHOWN_MAX])
+    return _redacted(text[:SHOWN_MAX])  # the cache must not keep texts of megabytes
+
+
+@lru_cache(maxsize=1024)
+def _redacted(text: str) -> str:
+    found = _tokens.sub(_shown, text)
     secret = _password.match(found)
     return found if secret is None else secret[0] + " ..."
