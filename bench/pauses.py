@@ -4,11 +4,12 @@
 
 One node, one session that runs the long statements of `pauses_statements`, and a second one, in a process of its own,
 that does `SELECT 1`, reads a row and updates a row in a loop. For each long statement: how long it took, the longest
-wait of the second session for a read and for an UPDATE, and the processor time of the node's main thread within each,
-which is what is left of it on an idle machine. An UPDATE also waits for the disk, and the long statement goes on
+wait of the second session for a read and for an UPDATE, and the most processor time of the node's main thread within
+one, which is what is left of it on an idle machine. An UPDATE also waits for the disk, and the long statement goes on
 meanwhile: that time counts, too. Each statement has a `statement_timeout`; a node that does not answer after it is
 killed, and the next statement gets a new one. With `--stacks` the longest turns of the node's event loop are shown for
-each statement"""
+each statement.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +43,7 @@ GRACE_SECONDS = 10
 
 @dataclass(frozen=True)
 class Wait:
-    """The longest wait of the second session for something: wall and processor time."""
+    """The longest wait of the second session for something, and the most processor time within any such wait."""
 
     seconds: float = 0.0
     cpu: float = 0.0
@@ -80,15 +81,15 @@ def carried_out(dsn: str, work: Callable[[psycopg.Connection[Any]], object]) -> 
             time.sleep(RETRY_SECONDS)
 
 
-def observe(dsn: str, pid: int, orders: Connection) -> None:
+def observe(dsn: str, pid: int, row: int, orders: Connection) -> None:
     """The second session: whenever told, answer with the longest waits since the last time.
 
     On a loaded machine another of three nodes may lead meanwhile. Then a step is taken until it succeeds.
     """
     steps = {
         "SELECT 1": READ,
-        "SELECT v FROM other WHERE id = 1": READ,
-        "UPDATE other SET v = v + 1 WHERE id = 1": WRITE,
+        f"SELECT v FROM other WHERE id = {row}": READ,
+        f"UPDATE other SET v = v + 1 WHERE id = {row}": WRITE,
     }
     connection = connected(dsn)
     longest = {READ: Wait(), WRITE: Wait()}
@@ -103,9 +104,8 @@ def observe(dsn: str, pid: int, orders: Connection) -> None:
                     time.sleep(RETRY_SECONDS)
                     if connection.closed:
                         connection = connected(dsn)
-            seconds = time.perf_counter() - begun
-            if seconds > longest[kind].seconds:
-                longest[kind] = Wait(seconds, main_thread_seconds(pid) - cpu)
+            seconds, cpu = time.perf_counter() - begun, main_thread_seconds(pid) - cpu
+            longest[kind] = Wait(max(seconds, longest[kind].seconds), max(cpu, longest[kind].cpu))
         if orders.poll():
             if orders.recv() == "end":
                 return
@@ -114,19 +114,19 @@ def observe(dsn: str, pid: int, orders: Connection) -> None:
 
 
 def make_other(connection: psycopg.Connection[Any]) -> None:
-    """The table of the second session."""
+    """The table of the second sessions: each has a row of its own."""
     connection.execute("DROP TABLE IF EXISTS other")
     connection.execute("CREATE TABLE other (id int PRIMARY KEY, v int)")
-    connection.execute("INSERT INTO other VALUES (1, 0)")
+    connection.execute("INSERT INTO other VALUES (1, 0), (2, 0), (3, 0)")
 
 
 class Observer:
     """The second session's process."""
 
-    def __init__(self, node: Running) -> None:
+    def __init__(self, node: Running, row: int) -> None:
         context = multiprocessing.get_context("spawn")
         self._orders, theirs = context.Pipe()
-        self._process = context.Process(target=observe, args=(node.dsn, node.process.pid, theirs), daemon=True)
+        self._process = context.Process(target=observe, args=(node.dsn, node.process.pid, row, theirs), daemon=True)
         self._process.start()
         self.longest()
 
@@ -168,7 +168,7 @@ class Nodes:
             self._nodes = three_shardforge(start=self._start).members if self._three else [self._start()]
             self._made = set()
             carried_out(self._nodes[0].dsn, make_other)
-            self._observers = [Observer(node) for node in self._nodes]
+            self._observers = [Observer(node, row) for row, node in enumerate(self._nodes, 1)]
         for name in long.needs:
             if name not in self._made:
                 carried_out(self._nodes[0].dsn, SETUP[name])
@@ -251,7 +251,7 @@ def main() -> None:
     parser.add_argument("--three", action="store_true", help="on three nodes; the client is at one that does not lead")
     options = parser.parse_args()
     lines = [
-        "| statement | seconds | ended | read, ms | its processor time | UPDATE, ms | its processor time |",
+        "| statement | seconds | ended | read, ms | processor time | UPDATE, ms | processor time |",
         "|---|---|---|---|---|---|---|",
     ]
     print(*lines, sep="\n", flush=True)

@@ -3,7 +3,7 @@
     WATCHDOG=turns.txt python -m bench.watchdog start --data-dir ...
 
 For each turn of more than 20 ms of processor time, a line: the milliseconds, and where the main thread was most of the
-time. The loop is asyncio's own, whose steps can be timed; a thread looks at the stack every few milliseconds.
+time. A timer of the loop tells when a turn is over, and a thread looks at the stack every few milliseconds.
 """
 
 from __future__ import annotations
@@ -15,47 +15,47 @@ import threading
 import time
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import uvloop
 
 NOTED_SECONDS = 0.02
+BEAT_SECONDS = 0.002
 FRAMES = 8
 
 
 class Watchdog:
-    """Times the main thread's steps."""
+    """Times the main thread's turns."""
 
     def __init__(self, notes: Path) -> None:
         self._notes = notes
         self._main = threading.get_ident()
-        self._begun = 0.0
         self._stacks: Counter[str] = Counter()
-        self._run: Any = asyncio.events.Handle._run
 
     def install(self) -> None:
-        """Watch every step of the loops that are made from now on."""
-        watchdog = self
+        """Watch the loops that are made from now on."""
+        new_loop = uvloop.new_event_loop
 
-        def run(handle: asyncio.Handle) -> None:
-            watchdog._stacks.clear()
-            watchdog._begun = begun = time.thread_time()
-            watchdog._run(handle)
-            seconds = time.thread_time() - begun
-            watchdog._begun = 0.0
-            if seconds > NOTED_SECONDS:
-                where = watchdog._stacks.most_common(1)
-                with watchdog._notes.open("a", encoding="utf-8") as notes:
-                    notes.write(f"{seconds * 1e3:.0f} {where[0][0] if where else '?'}\n")
+        def watched() -> uvloop.Loop:
+            loop = new_loop()
+            loop.call_soon(self._beat, loop, time.thread_time())
+            return loop
 
-        asyncio.events.Handle._run = run  # type: ignore[method-assign]
-        uvloop.new_event_loop = asyncio.new_event_loop  # type: ignore[assignment]
+        uvloop.new_event_loop = watched
         threading.Thread(target=self._look, daemon=True).start()
+
+    def _beat(self, loop: asyncio.AbstractEventLoop, before: float) -> None:
+        seconds = time.thread_time() - before
+        stacks, self._stacks = self._stacks, Counter()
+        if seconds > NOTED_SECONDS:
+            where = stacks.copy().most_common(1)
+            with self._notes.open("a", encoding="utf-8") as notes:
+                notes.write(f"{seconds * 1e3:.0f} {where[0][0] if where else '?'}\n")
+        loop.call_later(BEAT_SECONDS, self._beat, loop, time.thread_time())
 
     def _look(self) -> None:
         while True:
             time.sleep(0.004)
-            frame = sys._current_frames().get(self._main) if self._begun else None
+            frame = sys._current_frames().get(self._main)
             places = []
             while frame is not None and len(places) < FRAMES:
                 code = frame.f_code
