@@ -141,21 +141,27 @@ def waits(awaited: Any) -> bool:
 
 def each(rows: Sequence[T]) -> Iterable[T]:
     """The rows, with a breath now and then, for what takes them one by one: `tuple(each(rows))`."""
-    return rows if len(rows) <= ROWS else _Each(rows)
+    return rows if len(rows) <= ROWS else _Sized(len(rows), lambda: _parts(rows))
 
 
-class _Each:
+def tuple_of(count: int, portions: Iterable[Iterable[T]]) -> tuple[T, ...]:
+    """The `count` items of portions, which come from an iterator that breathes."""
+    return tuple(_Sized(count, lambda: portions))
+
+
+class _Sized:
     """Has a length, so that a tuple gets its size at once. One that grows is young again and again, and the garbage
     collector looks through all of it each time."""
 
-    def __init__(self, rows: Sequence[Any]) -> None:
-        self._rows = rows
+    def __init__(self, count: int, portions: Callable[[], Iterable[Iterable[Any]]]) -> None:
+        self._count = count
+        self._portions = portions
 
     def __len__(self) -> int:
-        return len(self._rows)
+        return self._count
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(_parts(self._rows))
+        return chain.from_iterable(self._portions())
 
 
 def hide(values: Sequence[Any]) -> None:

@@ -30,7 +30,7 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, bury, each, hide, parts
+from shardforge.turns import breathe, bury, each, hide, parts, tuple_of
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
@@ -77,21 +77,21 @@ def in_a_row(first: tuple[Any, ...], second: tuple[Any, ...]) -> tuple[Any, ...]
     """`first + second`."""
     if len(first) + len(second) <= STRETCH:
         return first + second
-    return tuple(chain.from_iterable(chain(copies.slices(first, STRETCH), copies.slices(second, STRETCH))))
+    return tuple_of(len(first) + len(second), chain(copies.slices(first, STRETCH), copies.slices(second, STRETCH)))
 
 
 def between(elements: tuple[Any, ...], start: int, stop: int) -> tuple[Any, ...]:
     """`elements[start:stop]`, for bounds inside them."""
     if stop - start <= STRETCH:
         return elements[start:stop]
-    return tuple(chain.from_iterable(elements[at.start : at.stop] for at in copies.slices(range(start, stop), STRETCH)))
+    return tuple_of(stop - start, (elements[at.start : at.stop] for at in copies.slices(range(start, stop), STRETCH)))
 
 
 def repeated(value: Any, count: int) -> tuple[Any, ...]:
     """`(value,) * count`."""
     if count <= STRETCH:
         return (value,) * count
-    return tuple(chain.from_iterable((value,) * len(some) for some in copies.slices(range(count), STRETCH)))
+    return tuple_of(count, ((value,) * len(some) for some in copies.slices(range(count), STRETCH)))
 
 
 # Text input -------------------------------------------------------------------------------------

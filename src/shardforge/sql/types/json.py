@@ -120,11 +120,14 @@ def parse_jsonb(text: str) -> Jsonb:
 def parse_json(text: str) -> str:
     """Reads json: checks the text and keeps it."""
     try:
-        decoded(_VALIDATION, text)
+        tree = decoded(_VALIDATION, text)
     except RecursionError:
         raise too_deep() from None
     except ValueError:
         scan(text)
+    else:
+        if isinstance(tree, list):
+            bury(tree)
     return text
 
 

@@ -40,7 +40,7 @@ class TokenPattern:
         """The token that begins at a place."""
         if len(text) <= copies.SMALL:
             return self._pattern.match(text, at)
-        found: re.Match[str] | None = patiently(self._patient.match, text, at)
+        found: re.Match[str] | None = _token(self._patient.match, text, at)
         return found
 
     def sub(self, replacement: Callable[[re.Match[str]], str], text: str) -> str:
@@ -48,12 +48,21 @@ class TokenPattern:
         if len(text) <= copies.SMALL:
             return self._pattern.sub(replacement, text)
         made, at = "", 0
-        while (found := patiently(self._patient.search, text, at)) is not None:
+        while (found := _token(self._patient.search, text, at)) is not None:
             made += copies.cut(text, at, found.start())
             made += replacement(found)
             at = found.end()
         rest = copies.cut(text, at, len(text))
         return copies.text_of([made, rest]) if made else rest
+
+
+def _token(method: Callable[..., Any], text: str, at: int) -> Any:
+    """`regex` does not look at the clock while it repeats one character. So a window tells whether a token is long."""
+    end = at + copies.SMALL
+    near = None if end >= len(text) else method(text, at, end, partial=True)
+    if near is not None and near.end() == end:
+        return on_thread(partial(method, concurrent=True), text, at)
+    return patiently(method, text, at)
 
 
 def patiently(method: Callable[..., Any], *args: Any, seconds_max: float | None = None) -> Any:
