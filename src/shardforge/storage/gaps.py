@@ -10,6 +10,7 @@ PURE.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -68,13 +69,20 @@ class Gaps:
     def wrote(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:
         """Versions (key, timestamp, value) were applied."""
         found = self._found
+        keys = []
         for key, timestamp, value in versions:
-            if value is None:
-                continue
-            self._newest = max(self._newest, timestamp)
-            for edge, gap in list(found.items()) if found else ():
-                if gap.start <= key < gap.end:
-                    found[edge] = gap._replace(start=key + b"\x00") if edge[1] else gap._replace(end=key)
+            if value is not None:
+                keys.append(key)
+                self._newest = max(self._newest, timestamp)
+        if not keys or not found:
+            return
+        keys.sort()
+        for edge, gap in found.items():
+            first, behind = bisect_left(keys, gap.start), bisect_left(keys, gap.end)
+            if first < behind:
+                found[edge] = (
+                    gap._replace(start=keys[behind - 1] + b"\x00") if edge[1] else gap._replace(end=keys[first])
+                )
 
     def clear(self) -> None:
         """The engine was replaced, or has keys of another shard now."""
