@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -17,10 +19,12 @@ from shardforge.shard.machine import STEP_BYTES
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
 from shardforge.storage import mvcc
+from shardforge.storage.large_values import AHEAD_END, STUBS_END
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.fragments import FRAGMENT_BYTES
+from shardforge.txn.participant import Participant
 from shardforge.txn.store import Store, open_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
@@ -57,6 +61,64 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
             shutil.copytree(live, copy)  # what a crash at this moment leaves
         assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
         assert store.host.replicas[1].engine.first(*mvcc.FRAGMENTS) is None
+        await store.close()
+        blocking.close()
+        directory.close()
+
+
+@pytest.mark.parametrize("how", ["whole", "refused", "left"])
+async def test_pieces_that_were_written_ahead_become_the_value_or_go(tmp_path: Path, how: str) -> None:
+    parts, timestamp = [bytes([number]) * FRAGMENT_BYTES for number in range(3)], Timestamp(5)
+    target = mvcc.version_key(KEYS[0], timestamp)
+
+    @asynccontextmanager
+    async def shard() -> AsyncIterator[Participant]:
+        directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
+        store = await open_store(directory, Config(), SystemClock(), blocking)
+        yield store.coordinator.router.shard_of(KEYS[0])
+        await store.close()
+        blocking.close()
+        directory.close()
+
+    def pieces(led: Participant) -> int:
+        return len(list(led.replica.engine.keys(STUBS_END, AHEAD_END)))
+
+    async with shard() as led:
+        term = led.term
+        for number, part in enumerate(parts):
+            await led.ordered(Fragment(term, b"name", number, part, target))
+        assert led.replica.engine.written_ahead(target, 3) is not None
+        if how != "left":
+            written = Commit(TxnId(1), timestamp, term, [(KEYS[0], b"")])
+            last = Assemble(b"name", 4 if how == "refused" else 3, 0, written)
+            assert await led.ordered(last) is (Outcome.REFUSED if how == "refused" else Outcome.APPLIED)
+            assert pieces(led) == (0 if how == "refused" else 3)
+        if how == "whole":
+            assert await led.newest_of(KEYS[0]) == (timestamp, b"".join(parts))
+    async with shard() as led:
+        await led.ordered(Fragment(led.term, b"next", 0, b"of an intent"))
+        whole = how == "whole"
+        assert (await led.newest_of(KEYS[0]))[1] == (b"".join(parts) if whole else None)
+        assert pieces(led) == (3 if whole else 0)
+
+
+async def test_a_crash_between_two_fragments_loses_no_piece_and_leaves_none(tmp_path: Path) -> None:
+    """The engine has the first fragments in its files, so the log brings only the others again."""
+    live, copy = tmp_path / "live", tmp_path / "copy"
+    parts, timestamp = [bytes([number]) * FRAGMENT_BYTES for number in range(3)], Timestamp(5)
+    for path in (live, copy):
+        directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
+        store = await open_store(directory, Config(), SystemClock(), blocking)
+        led = store.coordinator.router.shard_of(KEYS[0])
+        if path is live:
+            for number, part in enumerate(parts):
+                await led.ordered(Fragment(led.term, b"name", number, part, mvcc.version_key(KEYS[0], timestamp)))
+                if number == 1:
+                    await store.host.replicas[1].flush()
+            await led.ordered(Assemble(b"name", 3, 0, Commit(TxnId(1), timestamp, led.term, [(KEYS[0], b"")])))
+            shutil.copytree(live, copy)
+        assert await led.newest_of(KEYS[0]) == (timestamp, b"".join(parts))
+        assert len(list(led.replica.engine.keys(STUBS_END, AHEAD_END))) == 3
         await store.close()
         blocking.close()
         directory.close()

@@ -99,6 +99,8 @@ class Application:
         "_records",
         "_term",
         "_within",
+        "ahead",
+        "assembled",
         "batch",
         "cleared",
         "decided",
@@ -147,6 +149,10 @@ class Application:
         self.files: list[Ingest] = []
         """What is to be linked into the engine before the batch is written; to do so again changes nothing."""
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
+        self.ahead: list[Fragment] = []
+        """What the engine may write ahead."""
+        self.assembled: list[tuple[bytes, bytes]] = []
+        """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
         self.kept_from = Timestamp(0)
         """What `mvcc.kept_from` becomes, if this entry changes it."""
         self.decided: list[int] = []
@@ -346,24 +352,38 @@ class Application:
             spans = mvcc.fragments_of_other_terms(command.term)
             self.cleared += [span for span in spans if self._reader.first(*span) is not None]
         self.batch.append((mvcc.fragment_key(command.term, command.name, command.number), command.data))
+        if command.target:
+            self.ahead.append(command)
         return Outcome.APPLIED
 
     def _assemble(self, command: Assemble) -> Outcome:
         """The fragments are in the engine: it is proposed when they have been applied."""
-        inner = command.command
-        found: list[bytes] = []
-        for number in range(command.fragments):
-            key = mvcc.fragment_key(inner.term, command.name, number)
-            data = self._reader.get(key)
-            if data is not None:
-                found.append(data)
-                self.batch.append((key, None))
-            breathe()
-        if len(found) < command.fragments:
+        inner, writes = command.command, list(command.command.writes)
+        key = writes[command.place][0]
+        keys = [mvcc.fragment_key(inner.term, command.name, number) for number in range(command.fragments)]
+        self.batch += [(fragment, None) for fragment in keys]
+        value = None
+        if not isinstance(inner, Prepare):
+            target = mvcc.version_key(key, inner.timestamp)
+            self.assembled.append((key, target))
+            if self._reader.get(keys[0]) is not None:  # the fragments of a term are removed together
+                value = self._reader.written_ahead(target, command.fragments)
+        value = value or self._joined(keys)
+        if value is None:
             return Outcome.REFUSED
-        writes = list(inner.writes)
-        writes[command.place] = writes[command.place][0], copies.joined(found)
+        writes[command.place] = key, value
         return self.apply(replace(inner, writes=writes))
+
+    def _joined(self, keys: Sequence[bytes]) -> bytes | None:
+        """The value of these fragments; None if one is missing."""
+        found: list[bytes] = []
+        for key in keys:
+            data = self._reader.get(key)
+            if data is None:
+                return None
+            found.append(data)
+            breathe()
+        return copies.joined(found)
 
     def _begin(self, command: Begin) -> Outcome:
         if command.serving_term < self.serving_term:

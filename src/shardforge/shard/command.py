@@ -224,6 +224,8 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True, tag=20):
     name: bytes
     number: int
     data: bytes
+    target: bytes = b""
+    """The engine's key of the version that will have the value; empty for an intent."""
 
 
 class Assemble(msgspec.Struct, frozen=True, array_like=True, tag=21):

@@ -175,6 +175,10 @@ class StateMachine:
             self.cleared += 1
             for start, end in application.cleared:
                 self.engine.delete_span(start, end)
+                if start.startswith(mvcc.FRAGMENTS[0]):
+                    self.engine.end_ahead(None)
+        for fragment in application.ahead:
+            self.engine.write_ahead(fragment.target, fragment.number, fragment.data)
         return outcomes
 
     def _written(self, application: Application, index: int) -> None:
@@ -199,6 +203,9 @@ class StateMachine:
         wrote = self.cache.wrote
         for version in application.versions:
             wrote(*version)
+        for key, target in application.assembled:
+            self.cache.forget((key,))
+            self.engine.end_ahead(target)
         if self._moments:
             for seen in self._moments.pop(index, ()):
                 seen()

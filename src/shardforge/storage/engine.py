@@ -129,6 +129,18 @@ class Engine(Reader, Protocol):
         """As `write`, in steps of which none takes long. Others may read between them: they see the last one's work."""
         ...
 
+    def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
+        """A piece of the large value that `key` is about to get. Nobody sees it, and the engine may ignore it."""
+        ...
+
+    def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
+        """A few bytes that stand for that value in a batch; None unless the engine has all its pieces."""
+        ...
+
+    def end_ahead(self, key: bytes | None) -> None:
+        """Remove what was written ahead for a key and has not become its value; None: for any key."""
+        ...
+
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span."""
         ...

@@ -3,9 +3,11 @@
     <key>                                a stub, which says how many pieces there are
     \\xff \\x00 <key>                      the same stub: so all of them are found when the engine is opened
     \\xff \\x01 <key> <checksum> <number>  a piece
+    \\xff \\x02 <key>                      nothing: pieces were written ahead, and may never get a stub
 
 rocksdict holds the interpreter while it copies a value or reads its block from a file, which takes 60 to 200 ms for
 50 MB. A piece takes less than a millisecond, and others have their turns between two.
+Pieces may be written ahead, while a value comes through the log in fragments. Their checksum is 0: it only names them.
 Invariant: a stub is written after its pieces, and in the batch that removes it they go too. So every state of the
 engine that has a stub has its pieces.
 """
@@ -25,6 +27,8 @@ from shardforge.turns import breathe, takes_long
 _PIECES: Final = b"\xff\x01"
 STUBS: Final = b"\xff\x00"
 STUBS_END: Final = _PIECES
+AHEAD: Final = b"\xff\x02"
+AHEAD_END: Final = b"\xff\x03"
 _MAGIC: Final = bytes.fromhex("ffff6f3d9e5b4a7782d1a3c05be4f916")
 """No row begins so: its first two bytes are the number of its layout."""
 _STUB: Final = struct.Struct(">16sIII")
@@ -66,7 +70,7 @@ def is_stub(value: bytes | None) -> bool:
 
 def owner(key: bytes) -> bytes:
     """The key whose value a stub or a piece belongs to; any other key itself."""
-    return key[len(STUBS) :] if key.startswith((STUBS, _PIECES)) else key
+    return key[len(STUBS) :] if key.startswith((STUBS, _PIECES, AHEAD)) else key
 
 
 def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
@@ -109,8 +113,10 @@ def resolved(cursor: Any, pairs: list[Pair]) -> list[Pair]:
 class LargeValues:
     """The stubs of one engine."""
 
-    def __init__(self, found: Iterator[Pair]) -> None:
-        """`found`: the pairs from `STUBS` on, up to the pieces."""
+    def __init__(self, found: Iterator[Pair], ahead: Iterator[Pair]) -> None:
+        """`found`: the pairs from `STUBS` on, up to the pieces. `ahead`: those from `AHEAD` on."""
+        self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
+        """What has been written ahead for a key; None where pieces may be missing."""
         self._stubs: dict[bytes, Stub] = {}
         for key, value in found:
             stub = stub_of(value)
@@ -142,11 +148,36 @@ class LargeValues:
                 found += [(STUBS + key, stub.encoded()), (key, stub.encoded())]
         return found
 
+    def piece_ahead(self, key: bytes, number: int, data: bytes) -> list[Write]:
+        """The writes of the next piece of a value that `key` is about to get; none if an earlier piece is missing."""
+        before = self.ahead.get(key) if number else Stub(0, 0, 0)
+        if before is None or before.pieces != number or key in self._stubs:
+            return []
+        self.ahead[key] = Stub(0, before.size + len(data), number + 1)
+        return [(AHEAD + key, b""), (_PIECES + key + _NAME.pack(0, number), data)]
+
+    def stubs_ahead(self, writes: Sequence[Write]) -> Iterator[tuple[int, Stub]]:
+        """The places in a batch where the stub of what was written ahead stands for a value."""
+        for place, (key, value) in enumerate(writes):
+            stub = self.ahead.get(key)
+            if stub is not None and value == stub.encoded():
+                yield place, stub
+
+    def end_ahead(self, key: bytes) -> tuple[bytes, bytes] | None:
+        """No more pieces come for a key. The engine's span of them, unless they have become its value."""
+        del self.ahead[key]
+        stub = self._stubs.get(key)
+        if stub is not None and not stub.checksum:
+            return None
+        return _PIECES + key + _NAME.pack(0, 0), _PIECES + key + _NAME.pack(1, 0)
+
     def forget(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """The engine's spans that have more of a span that is removed."""
         for key in [key for key in self._stubs if start <= key < end]:
             del self._stubs[key]
-        return [(STUBS + start, STUBS + end), (_PIECES + start, _PIECES + end)]
+        for key in [key for key in self.ahead if start <= key < end]:
+            del self.ahead[key]
+        return [(kind + start, kind + end) for kind in (STUBS, _PIECES, AHEAD)]
 
 
 def pieces_of(key: bytes, value: bytes, stub: Stub) -> Iterator[Write]:

@@ -189,6 +189,16 @@ class MemoryEngine:
         self.write(batch)
         return iter(())
 
+    def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
+        """Writing a whole value copies nothing."""
+
+    def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
+        """Nothing is."""
+        return None
+
+    def end_ahead(self, key: bytes | None) -> None:
+        """Nothing is left."""
+
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span."""
         with self.lock:

@@ -93,6 +93,11 @@ def put_version(key: bytes, timestamp: int, value: bytes | None) -> Write:
     return b"v" + key + _pack_u64(_TOP - (timestamp << 1)), value
 
 
+def version_key(key: bytes, timestamp: int) -> bytes:
+    """The engine's key of a version that is no tombstone."""
+    return put_version(key, timestamp, b"")[0]
+
+
 def put_intent(key: bytes, data: bytes | None) -> Write:
     """The write of a key's one intent; None removes it."""
     return b"i" + key, data

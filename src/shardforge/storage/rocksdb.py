@@ -38,6 +38,8 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineClosedError, Pair, Write
 from shardforge.storage.files import NoSpaceError
 from shardforge.storage.large_values import (
+    AHEAD,
+    AHEAD_END,
     STUB_BYTES,
     STUBS,
     STUBS_END,
@@ -169,7 +171,7 @@ class RocksEngine:
         self._flushed = 0
         self._errors = 0
         """How many failures in the background are known to be over."""
-        self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END))
+        self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END), self.scan_stubs(AHEAD, AHEAD_END))
         shared.add(self)
 
     def _failure(self, error: Exception, doing: str, database: Any = None) -> StorageError:
@@ -389,12 +391,32 @@ class RocksEngine:
             for piece in pieces_of(key, value, stub):
                 self._write(self._prepared([piece]))
                 yield
+        if self._large.ahead:
+            stubs.update(self._large.stubs_ahead(batch))
         if stubs or self._large:
             batch = self._large.batch(batch, stubs)
         writes = self._prepared(batch)
         if size > copies.PIECE:
             yield
         self._write(writes)
+
+    def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
+        """See `Engine`."""
+        self._write(self._prepared(self._large.piece_ahead(key, number, data)))
+
+    def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
+        """See `Engine`."""
+        stub = self._large.ahead.get(key)
+        return stub.encoded() if stub is not None and stub.pieces == pieces else None
+
+    def end_ahead(self, key: bytes | None) -> None:
+        """See `Engine`."""
+        for ended in [one for one in self._large.ahead if key in (one, None)]:
+            writes = self._prepared([(AHEAD + ended, None)])
+            unused = self._large.end_ahead(ended)
+            if unused is not None:
+                writes.delete_range(*unused)
+            self._write(writes)
 
     def _prepared(self, batch: Sequence[Write]) -> rocksdict.WriteBatch:
         """RocksDB's copy of a batch."""
@@ -411,7 +433,7 @@ class RocksEngine:
         """Remove every key of the span, by one range tombstone."""
         writes = rocksdict.WriteBatch(raw_mode=True)
         writes.delete_range(start, end)
-        if self._large:
+        if self._large or self._large.ahead:
             for span in self._large.forget(start, end):
                 writes.delete_range(*span)
         self._cleared += 1

@@ -4,6 +4,7 @@
 
 Other commits pass between two fragments. One entry of 50 MB would keep them waiting, and heartbeats too. A leader that
 has to send it again reads it from its log in one turn of the event loop.
+The engine writes each fragment ahead to where the value will lie, so Assemble copies nothing.
 Invariant: the command has no effect before Assemble. So it is refused for sure when a fragment is refused or lost.
 """
 
@@ -14,8 +15,9 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from shardforge.shard.command import Assemble, Command, Fragment, Outcome, Writing
+from shardforge.shard.command import Assemble, Command, Fragment, Outcome, Prepare, Writing
 from shardforge.shard.proposals import Done
+from shardforge.storage import mvcc
 
 FRAGMENT_BYTES = 1 << 20
 """A value of up to two fragments stays in its command."""
@@ -45,6 +47,7 @@ class Fragments:
         self._count = -(-len(self._value) // FRAGMENT_BYTES)
         name = command.txn.to_bytes(8, "big") + serial.to_bytes(8, "big")
         self._last = Assemble(name, self._count, place, replace(command, writes=writes))
+        self._target = b"" if isinstance(command, Prepare) else mvcc.version_key(key, command.timestamp)
         self._done = done
         self._stored = stored
         self._sent = self._applied = 0
@@ -60,7 +63,7 @@ class Fragments:
             number, last = self._sent, self._last
             self._sent += 1
             data = self._value[number * FRAGMENT_BYTES : (number + 1) * FRAGMENT_BYTES]
-            self._log.propose(Fragment(last.command.term, last.name, number, data), self._ordered)
+            self._log.propose(Fragment(last.command.term, last.name, number, data, self._target), self._ordered)
 
     def _ordered(self, outcome: Outcome) -> None:
         if self._failed:
