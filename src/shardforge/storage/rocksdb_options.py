@@ -70,6 +70,7 @@ def options_of(
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
+    options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
     options.set_keep_log_file_num(_INFO_LOGS_KEPT)
     options.set_max_log_file_size(_MEGABYTE)
     options.set_stats_dump_period_sec(0)
