@@ -7,6 +7,7 @@ Source: PostgreSQL 15, src/include/datatype/timestamp.h, src/backend/utils/adt/j
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from decimal import Decimal
 from functools import total_ordering
@@ -16,7 +17,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.copies import STRETCH
 from shardforge.storage import valuecodec
-from shardforge.turns import ROWS, breathe, bury_tree, each, hide
+from shardforge.turns import ROWS, breathe, bury, bury_tree, each, hide
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 
@@ -219,7 +220,11 @@ class LongJsonb(Jsonb):
     __slots__ = ()
 
     def __del__(self) -> None:
-        bury_tree(self.value)
+        # A long list takes long to let go even of items that live on. One that nobody else has may be emptied.
+        if isinstance(self.value, list) and len(self.value) > _LONG_ARRAY and sys.getrefcount(self.value) == 2:
+            bury(self.value)
+        else:
+            bury_tree(self.value)
 
 
 # Storage decodes rows but must not import upwards; here it learns what to make.
