@@ -10,6 +10,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.server.peer.network import PeerNetwork
 from shardforge.sql.bulk import jobs, lines
 from shardforge.sql.ddl import files
 from shardforge.sql.ddl.bulk import BulkWriter
@@ -91,6 +92,18 @@ async def test_a_table_that_was_made_here_is_loaded_by_files(small: list[str]) -
         assert await run(other, SUMS) == EXPECTED
         assert await run(other, "SELECT a FROM t WHERE b = 'text 77'") == [(77,)]
         assert (await failure(other, "INSERT INTO t VALUES (5, 'new', 1)")).sqlstate == "23505"
+
+
+async def test_no_file_is_made_while_a_node_has_an_older_version(
+    small: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(PeerNetwork, "has_older_nodes", lambda _: True)
+    async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
+        await copied(session, "COPY t FROM STDIN", LINES)
+        await run(session, "COMMIT")
+        await run(session, "CREATE INDEX ON t (b)")
+        assert await run(session, SUMS) == EXPECTED
+        assert not small
 
 
 async def test_rows_without_a_key_are_numbered_and_later_ones_go_on(small: list[str]) -> None:

@@ -27,7 +27,7 @@ OPENING_BYTES = len(MAGIC) + 1
 
 LOWEST_VERSION = 1
 HIGHEST_VERSION = 2
-"""From version 2 on, a log may hold large values in fragments."""
+"""From version 2 on, a log may hold sorted files, and large values in fragments."""
 
 HELLO_BYTES_MAX = 64 * 1024
 """More than this is not read from a node that has not said who it is."""

@@ -101,7 +101,9 @@ class ServingTerm:
             next_process_id=1 + catalog.term % (FOLLOWER_PROCESS_IDS // 2),
             spill=spill,
             columnar=_columnar(catalog, config, clock, blocking, telemetry, spill) if config.columns.enabled else None,
-            workers=Workers(blocking, None if spill.directory is None else spill.directory / "bulk"),
+            workers=Workers(
+                blocking, None if spill.directory is None else spill.directory / "bulk", store.host.has_older_nodes
+            ),
         )
         return cls(store, instance, catalog.purge_forever(clock))
 
