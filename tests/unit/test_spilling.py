@@ -118,7 +118,7 @@ async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
 @given_by(on_tables)
 async def test_the_disk_space_has_a_limit(node, session):
     session.context().work_memory = MEMORY
-    node.instance.spill.size_max = 100_000
+    node.instance.spill.size_max = 10_000
     with pytest.raises(DatabaseError, match="exceeds columns") as raised:
         await run(session, "SELECT * FROM big ORDER BY text")
     assert raised.value.sqlstate == "53400"
