@@ -10,7 +10,8 @@ import pytest
 
 from shardforge.storage.engine import Pair
 from shardforge.storage.even_tables import write_even
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.tables import Table
 
 MEMORY = SharedMemory(64 << 20, 8 << 20)

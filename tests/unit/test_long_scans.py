@@ -14,7 +14,8 @@ from shardforge.storage.engine import Compression, Pair, Write
 from shardforge.storage.engine_copies import open_copy
 from shardforge.storage.long_scans import pairs_between
 from shardforge.storage.pairs import Pairs, pairs_of
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.sorted_files import TableWriter
 from shardforge.storage.versions import seen_at
 

@@ -15,7 +15,8 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 
 SHARD = ShardDescriptor(ShardId(1), Span(b"", b"\xff"), 1, ())
 OLD: list[Write] = [(b"k%04d" % number, b"old") for number in range(2000)]

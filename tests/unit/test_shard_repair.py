@@ -12,7 +12,8 @@ from shardforge.shard.command import Commit, CommitRecord, Outcome
 from shardforge.shard.repair import Repair
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.wal import RaftLog
 from tests.asynchronous import given_by
 from tests.raft_logs import contents, entries, reopened, segments

@@ -11,7 +11,8 @@ import pytest
 
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.sorted_files import TableWriter, plain_pairs
 
 KEYS = [b"k%04d" % n for n in range(3000)]
@@ -68,7 +69,8 @@ def test_a_crash_keeps_a_file_whatever_else_it_loses(tmp_path: Path) -> None:
     data = tmp_path / "data"
     program = f"""
 import os, pathlib
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 engine = RocksEngine(pathlib.Path({str(data)!r}), SharedMemory(8 << 20, 8 << 20))
 engine.write([(b"a", b"lost")])
 engine.ingest([pathlib.Path({str(tmp_path / "file")!r}).read_bytes()])

@@ -20,6 +20,7 @@ DOORS = {
     "greenlet": {"adapters/pacing.py", "adapters/stacks.py"},
     "rocksdict": {
         "storage/rocksdb_errors.py",
+        "storage/rocksdb_memory.py",
         "storage/rocksdb_options.py",
         "storage/rocksdb.py",
         "storage/sorted_files.py",

@@ -33,7 +33,8 @@ from shardforge.storage.engine_folders import give, moved, new_folder, remove, r
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.space import segment_size
 from shardforge.storage.wal import SEGMENT_SIZE, RaftLog
 

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 from shardforge.storage.engine import Engine
 from shardforge.storage.large_values import STUBS, STUBS_END
 from shardforge.storage.memory import CHECKPOINT_NAME, MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.rocksdb_options import files_of
 
 _CACHE_BYTES: Final = 8 << 20

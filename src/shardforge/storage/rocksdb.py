@@ -26,7 +26,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from threading import Lock
 from typing import Any, Final
 
 import rocksdict
@@ -53,6 +52,7 @@ from shardforge.storage.large_values import (
     stub_in_steps,
 )
 from shardforge.storage.rocksdb_errors import failure, is_about_list
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.rocksdb_options import OPEN_FILES_MAX, PROPERTIES, options_of, until
 from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, CHUNK_MIN, RocksSnapshot, some, taken
 from shardforge.storage.sorted_files import link_table
@@ -63,51 +63,6 @@ _REMOVED_MAX: Final = 16
 
 _STALLED: Final = "Write stall"
 """What it says instead of making a writer wait."""
-
-
-class SharedMemory:
-    """Block cache and memtable budget of one node, shared by its shards' engines."""
-
-    def __init__(self, block_cache_size: int, write_buffer_size: int) -> None:
-        self.cache = rocksdict.Cache(block_cache_size)
-        self.write_buffer_size = write_buffer_size
-        self.write_buffers = rocksdict.WriteBufferManager(write_buffer_size, False)
-        self._engines: set[RocksEngine] = set()
-        self._changing = Lock()
-        """Held while an engine is added, removed or looked for: shards are opened on threads."""
-        self._crowded = write_buffer_size * 3 // 4
-        self._relieving: RocksEngine | None = None
-
-    def add(self, engine: RocksEngine) -> None:
-        """Count the engine's memtables."""
-        with self._changing:
-            self._engines.add(engine)
-
-    def remove(self, engine: RocksEngine) -> None:
-        """Count them no more."""
-        with self._changing:
-            self._engines.discard(engine)
-
-    def relieve(self) -> None:
-        """Near the limit, begin to flush the largest memtable of all.
-
-        RocksDB itself flushes that of whoever writes next, however small, and again at every write.
-        """
-        if self.write_buffers.get_usage() < self._crowded:
-            return
-        with contextlib.suppress(EngineClosedError), self._changing:  # one that is being closed makes room by itself
-            if self._relieving is not None and self._relieving.flushing:
-                return  # its memory is counted until it is written
-            self._relieving = max(self._engines, key=RocksEngine.memtable_bytes)
-            self._relieving.begin_flush()
-
-    def statistics(self) -> dict[str, int]:
-        """Bytes in use, for metrics."""
-        return {
-            "block_cache_bytes": self.cache.get_usage(),
-            "block_cache_pinned_bytes": self.cache.get_pinned_usage(),
-            "write_buffer_bytes": self.write_buffers.get_usage(),
-        }
 
 
 def _closed_get(_: bytes | list[bytes]) -> Any:
@@ -416,6 +371,7 @@ class RocksEngine:
             unused = self._large.end_ahead(ended)
             if unused is not None:
                 writes.delete_range(*unused)
+                self._cleared += 1
             self._write(writes)
 
     def _prepared(self, batch: Sequence[Write]) -> rocksdict.WriteBatch:

@@ -25,7 +25,8 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.engine_folders import FIRST_FOLDER
 from shardforge.storage.layout import DataDirectory, ShardMetadata
-from shardforge.storage.rocksdb import RocksEngine, SharedMemory
+from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.txn.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))

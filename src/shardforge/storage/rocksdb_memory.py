@@ -1,0 +1,59 @@
+"""The memory that all RocksDB engines of a node share."""
+
+from __future__ import annotations
+
+import contextlib
+from threading import Lock
+from typing import TYPE_CHECKING
+
+import rocksdict
+
+from shardforge.storage.engine import EngineClosedError
+
+if TYPE_CHECKING:
+    from shardforge.storage.rocksdb import RocksEngine
+
+
+class SharedMemory:
+    """Block cache and memtable budget of one node, shared by its shards' engines."""
+
+    def __init__(self, block_cache_size: int, write_buffer_size: int) -> None:
+        self.cache = rocksdict.Cache(block_cache_size)
+        self.write_buffer_size = write_buffer_size
+        self.write_buffers = rocksdict.WriteBufferManager(write_buffer_size, False)
+        self._engines: set[RocksEngine] = set()
+        self._changing = Lock()
+        """Held while an engine is added, removed or looked for: shards are opened on threads."""
+        self._crowded = write_buffer_size * 3 // 4
+        self._relieving: RocksEngine | None = None
+
+    def add(self, engine: RocksEngine) -> None:
+        """Count the engine's memtables."""
+        with self._changing:
+            self._engines.add(engine)
+
+    def remove(self, engine: RocksEngine) -> None:
+        """Count them no more."""
+        with self._changing:
+            self._engines.discard(engine)
+
+    def relieve(self) -> None:
+        """Near the limit, begin to flush the largest memtable of all.
+
+        RocksDB itself flushes that of whoever writes next, however small, and again at every write.
+        """
+        if self.write_buffers.get_usage() < self._crowded:
+            return
+        with contextlib.suppress(EngineClosedError), self._changing:  # one that is being closed makes room by itself
+            if self._relieving is not None and self._relieving.flushing:
+                return  # its memory is counted until it is written
+            self._relieving = max(self._engines, key=lambda engine: engine.memtable_bytes())
+            self._relieving.begin_flush()
+
+    def statistics(self) -> dict[str, int]:
+        """Bytes in use, for metrics."""
+        return {
+            "block_cache_bytes": self.cache.get_usage(),
+            "block_cache_pinned_bytes": self.cache.get_pinned_usage(),
+            "write_buffer_bytes": self.write_buffers.get_usage(),
+        }
