@@ -1,11 +1,16 @@
 """Data directories of format 1 open whole: one that release 0.1.0 wrote, killed amid a transaction."""
 
 import json
+import shutil
 import tarfile
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from shardforge.config import Config
+from shardforge.ids import ShardId
+from shardforge.storage.layout import DataDirectory
 from tests.golden.format_1.record import HERE, statements_of
 from tests.inprocess import run, run_text, running_node, session_of
 
@@ -40,3 +45,20 @@ async def test_every_row_is_there_and_can_be_changed(tmp_path: Path) -> None:
                 assert changed == [["calm", "{1,NULL,3,4}"]]
                 await run(session, "DELETE FROM shop.orders WHERE customer = 1001")
                 await run(session, "UPDATE kinds SET feeling = 'glad', numbers = '{1,NULL,3}' WHERE id = 1")
+
+
+@pytest.mark.parametrize("copied", [False, True])
+def test_it_opens_again_after_its_small_files_were_checked(tmp_path: Path, copied: bool) -> None:
+    """They have no checksums. `copied`: an earlier check has made copies that have none either."""
+    data = Path(unpacked(tmp_path).cluster.data_directory)
+    small = list(data.glob("cluster/*.toml"))
+    for path in small if copied else ():
+        shutil.copy(path, f"{path}.copy")
+    for _ in range(2):
+        directory = DataDirectory.open(data, node_id=1, cluster_name="shardforge")
+        for _ in range(2):
+            directory.check(ShardId(0))
+        assert not directory.repaired
+        directory.close()
+    assert small
+    assert all("checksum = " in Path(f"{path}.copy").read_text() for path in small)

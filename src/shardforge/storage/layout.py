@@ -440,11 +440,12 @@ class DataDirectory:
     def _check(self, path: Path) -> int:
         copy = path.with_name(path.name + _COPY)
         with self._writing:
-            self._read(path)
+            if "checksum" not in self._read(path):  # as the first version wrote it
+                self._keep_both(path, self._files.read(path))
             try:
                 self._parsed(copy)
             except DamageError as error:
-                was_there = copy.exists()  # directories of older versions have no copies yet
+                was_there = copy.exists()  # a crash may come between the two
                 self._keep(copy, self._files.read(path))
                 if was_there:
                     self.repaired.append(f"{error.message}. It was written anew")
@@ -460,9 +461,11 @@ class DataDirectory:
             raise unreadable(error, f'read "{path}"') or failure(error, f'read "{path}"') from error
         except ValueError as error:  # TOML and UTF-8 errors alike
             raise DamageError(f'"{path}" is damaged: {error}') from error
-        checksum = crc32c(data[: data.rfind(_CHECKSUM)])
-        has_none = path.suffix != _COPY and not path.with_name(path.name + _COPY).exists()  # as the first version wrote
-        if found.get("checksum", checksum if has_none else None) != checksum:
+        if "checksum" in found:
+            whole = found["checksum"] == crc32c(data[: data.rfind(_CHECKSUM)])
+        else:
+            whole = self._never_had_checksum(path, data)
+        if not whole:
             raise DamageError(f'"{path}" is damaged: wrong checksum')
         version = found.get("format_version")
         if not isinstance(version, int) or version < 1:
@@ -478,13 +481,24 @@ class DataDirectory:
             )
         return found
 
+    def _never_had_checksum(self, path: Path, data: bytes) -> bool:
+        """Whether a file without one is as the first version wrote it: it has no copy, or one with the same bytes."""
+        if path.suffix == _COPY:
+            return False
+        try:
+            return self._files.read(path.with_name(path.name + _COPY)) == data
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+
     def _write(self, path: Path, values: Mapping[str, Value], version: int = 1) -> None:
-        data = _toml({"format_version": version, **values})
-        data += _CHECKSUM + b"%d\n" % crc32c(data)
-        self._known[path] = data
         with self._writing:
-            self._keep(path, data)
-            self._keep(path.with_name(path.name + _COPY), data)
+            self._keep_both(path, _toml({"format_version": version, **values}))
+
+    def _keep_both(self, path: Path, content: bytes) -> None:
+        """Write a file and its copy, with a checksum behind the content."""
+        data = self._known[path] = content + _CHECKSUM + b"%d\n" % crc32c(content)
+        self._keep(path, data)
+        self._keep(path.with_name(path.name + _COPY), data)
 
     def _keep(self, path: Path, data: bytes) -> None:
         try:
