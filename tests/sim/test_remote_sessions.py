@@ -196,7 +196,7 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
     ),
     "a replay that is not compared": (1, "tickets", ("crash",), patch.object(Journal, "_compared", _whatever_comes)),
     "parents that their children do not lock": (0, "families", (), patch.object(RemoteTransaction, "lock", _unshared)),
-    "commits without a permit": (3, "tickets", ("crash",), patch.object(Asides, "permit", _nothing)),
+    "commits without a permit": (55, "tickets", ("crash",), patch.object(Asides, "permit", _nothing)),
 }
 """By name: the first seed to try, workload, faults, and what is broken."""
 
