@@ -24,13 +24,11 @@ from shardforge.shard.command import (
 COMMAND_BYTES_MAX = 1 << 18
 """A transaction's writes in one shard are cut into commands of about this size, so that applying one does
 not hold up the event loop, nor fill the log with one entry."""
-PIECE_WRITES_MAX = 512
-"""A piece of a large transaction has no more writes. Applying so many takes some three milliseconds."""
 _WRITE_OVERHEAD = 64
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
-    """Whether one command may have all the writes. The largest of them does not count: it cannot be cut."""
+    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut."""
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
     size = size_of(writes)
@@ -51,13 +49,13 @@ def size_of(writes: Sequence[KeyValue]) -> int:
 
 def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
     """The writes in pieces of about `COMMAND_BYTES_MAX`."""
-    if len(writes) <= PIECE_WRITES_MAX and fits_one_command(writes):
+    if fits_one_command(writes):
         return [writes]
     pieces: list[Sequence[KeyValue]] = []
     start = size = 0
     for position, (key, value) in enumerate(writes):
         size += _WRITE_OVERHEAD + len(key) + (0 if value is None else len(value))
-        if size >= COMMAND_BYTES_MAX or position + 1 - start == PIECE_WRITES_MAX:
+        if size >= COMMAND_BYTES_MAX:
             pieces.append(writes[start : position + 1])
             start, size = position + 1, 0
     if start < len(writes):
