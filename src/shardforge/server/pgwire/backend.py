@@ -146,11 +146,6 @@ def copy_data(data: bytes) -> bytes:
     return message(b"d", data)
 
 
-def copy_data_head(size: int) -> bytes:
-    """What comes before a large piece of a COPY stream."""
-    return _HEADER(b"d", size + 4)
-
-
 def error_response(error: DatabaseError, *, severity: str = "ERROR") -> bytes:
     """ErrorResponse with all the fields that the error has."""
     return message(b"E", _fields(error, severity))

@@ -55,7 +55,7 @@ async def send_copy(output: Output, copy: CopyOut) -> None:
     output.add(backend.copy_response(b"H", copy.columns, binary=copy.binary))
     async for piece in copy.pieces():
         if isinstance(piece, list):
-            output.add(backend.copy_data_head(sum(map(len, piece))))
+            output.add(backend.header(b"d", sum(map(len, piece))))
             for part in piece:
                 output.add(part)
             await output.drained()
@@ -63,7 +63,7 @@ async def send_copy(output: Output, copy: CopyOut) -> None:
         for some in parts(piece.splitlines(keepends=True) if not copy.binary else (piece,)):
             for line in some:
                 if len(line) > LARGE_BYTES:
-                    output.add(backend.copy_data_head(len(line)))
+                    output.add(backend.header(b"d", len(line)))
                     output.add(line)
                 else:
                     output.add(backend.copy_data(line))
