@@ -66,7 +66,7 @@ class Pacer:
         """See `waits`."""
         return False
 
-    def bury(self, rows: list[Any]) -> None:
+    def bury(self, rows: list[Any], weight: int) -> None:
         """See `bury`."""
 
     def bury_tree(self, tree: Any) -> None:
@@ -144,11 +144,6 @@ def each(rows: Sequence[T]) -> Iterable[T]:
     return rows if len(rows) <= ROWS else _Sized(len(rows), lambda: _parts(rows))
 
 
-def tuple_of(count: int, portions: Iterable[Iterable[T]]) -> tuple[T, ...]:
-    """The `count` items of portions, which come from an iterator that breathes."""
-    return tuple(_Sized(count, lambda: portions))
-
-
 class _Sized:
     """Has a length, so that a tuple gets its size at once. One that grows is young again and again, and the garbage
     collector looks through all of it each time."""
@@ -170,9 +165,12 @@ def hide(values: Sequence[Any]) -> None:
         ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(values))
 
 
-def bury(rows: list[Any]) -> None:
-    """Have many rows that nobody needs any more freed little by little, not when the list goes."""
-    _pacer.bury(rows)
+def bury(rows: list[Any], weight: int = 1) -> None:
+    """Have many rows that nobody needs any more freed little by little, not when the list goes.
+
+    `weight`: the end of one takes as long as that of so many small rows.
+    """
+    _pacer.bury(rows, weight)
 
 
 def bury_tree(tree: Any) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.execute.expressions.array_assignment import set_element, set_slice
+from shardforge.sql.functions.arrays import assign_element, assign_slice
 from shardforge.sql.types.values import Array
 
 
@@ -21,7 +21,7 @@ from shardforge.sql.types.values import Array
     ],
 )
 def test_element(array: Array | None, at: list[int], expected: Array) -> None:
-    assert set_element(array, at, 9) == expected
+    assert assign_element(array, at, 9) == expected
 
 
 @pytest.mark.parametrize(
@@ -35,21 +35,21 @@ def test_element(array: Array | None, at: list[int], expected: Array) -> None:
     ],
 )
 def test_slice(array: Array | None, bounds: tuple[int | None, int | None], expected: Array) -> None:
-    assert set_slice(array, [bounds], Array((7, 8))) == expected
+    assert assign_slice(array, [bounds], Array((7, 8))) == expected
 
 
 @pytest.mark.parametrize(
     ("call", "message"),
     [
-        (lambda: set_element(Array((1, 2)), [1, 1], 9), "wrong number of array subscripts"),
-        (lambda: set_element(Array((1, 2), (1, 2)), [2, 1], 9), "array subscript out of range"),
-        (lambda: set_slice(Array((1, 2)), [(1, 3)], Array((7, 8))), "source array too small"),
+        (lambda: assign_element(Array((1, 2)), [1, 1], 9), "wrong number of array subscripts"),
+        (lambda: assign_element(Array((1, 2), (1, 2)), [2, 1], 9), "array subscript out of range"),
+        (lambda: assign_slice(Array((1, 2)), [(1, 3)], Array((7, 8))), "source array too small"),
         (
-            lambda: set_slice(Array((1, 2)), [(3, 1)], Array((7, 8))),
+            lambda: assign_slice(Array((1, 2)), [(3, 1)], Array((7, 8))),
             "upper bound cannot be less than lower bound",
         ),
         (
-            lambda: set_slice(None, [(None, 1)], Array((7, 8))),
+            lambda: assign_slice(None, [(None, 1)], Array((7, 8))),
             "array slice subscript must provide both boundaries",
         ),
     ],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import random
 from contextlib import nullcontext, suppress
 from typing import Any
@@ -135,11 +134,6 @@ def test_what_is_read_at_once_has_a_limit(name):
     with pytest.raises(QueryError) as error:
         types.input_function(type_.oid, context(Settings()).settings)("1" * 70_000)
     assert error.value.sqlstate == "54000"
-
-
-def test_the_garbage_collector_does_not_look_through_a_long_array():
-    assert gc.is_tracked(Array(([],) * 10).elements)
-    assert not gc.is_tracked(Array(([],) * 200_000).elements)
 
 
 def test_many_short_parameters(pacer):

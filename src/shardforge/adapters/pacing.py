@@ -194,10 +194,10 @@ class ClockPacer(turns.Pacer):
         self._stop(awaited)
         return True
 
-    def bury(self, rows: list[Any]) -> None:
+    def bury(self, rows: list[Any], weight: int) -> None:
         """See `turns.bury`."""
-        if len(rows) > BURIED_AT_ONCE and get_ident() == self._loop_thread:
-            self._bury(_freed_rows(rows))
+        if len(rows) * weight > BURIED_AT_ONCE and get_ident() == self._loop_thread:
+            self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight))
 
     def bury_tree(self, tree: Any) -> None:
         """See `turns.bury_tree`."""
@@ -231,9 +231,9 @@ class ClockPacer(turns.Pacer):
             stack.caller.switch((awaited, _BREATHES))
 
 
-def _freed_rows(rows: list[Any]) -> Iterator[None]:
+def _freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
     while rows:
-        del rows[-BURIED_AT_ONCE:]
+        del rows[-at_once:]
         yield
 
 

@@ -16,15 +16,16 @@ import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import lru_cache
-from itertools import accumulate
+from itertools import accumulate, chain
 from json.encoder import encode_basestring
 from math import prod
 from typing import Any, Final, NamedTuple
 
 from shardforge import copies
+from shardforge.chunks import CHUNK, frozen
 from shardforge.errors import unsupported
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import breathe, bury, parts
+from shardforge.turns import breathe, bury, each, parts
 
 Convert = Callable[[Any], Any]
 
@@ -51,9 +52,9 @@ class _Classes:
     timetz: Callable[[int, int], Any] = staticmethod(lambda *parts: parts)
     jsonb: Callable[[Any], Any] = staticmethod(lambda tree: (tree,))
     long_jsonb = jsonb
-    array: Callable[[tuple[Any, ...], tuple[int, ...], tuple[int, ...]], Any] = staticmethod(lambda *parts: parts)
+    array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any] = staticmethod(lambda *parts: parts)
     range: Callable[[int, Any, Any], Any] = staticmethod(lambda *parts: parts)
-    multirange: Callable[[tuple[Any, ...]], Any] = staticmethod(lambda ranges: ranges)
+    multirange: Callable[[Sequence[Any]], Any] = staticmethod(lambda ranges: ranges)
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any] = staticmethod(lambda *parts: parts)
 
 
@@ -63,9 +64,9 @@ def use_classes(
     timetz: Callable[[int, int], Any],
     jsonb: Callable[[Any], Any],
     long_jsonb: Callable[[Any], Any],
-    array: Callable[[tuple[Any, ...], tuple[int, ...], tuple[int, ...]], Any],
+    array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any],
     range: Callable[[int, Any, Any], Any],
-    multirange: Callable[[tuple[Any, ...]], Any],
+    multirange: Callable[[Sequence[Any]], Any],
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any],
 ) -> None:
     """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree) or, of a long text,
@@ -269,18 +270,7 @@ def variable(oid: int) -> Variable:
 
 # ---- arrays: dims:1 has_nulls:1 (size:4 lower:4)* [bitmap] elements -------------------------------
 
-_ITEMS_AT_ONCE: Final = 10_000
 _ARRAY_HEAD: Final = struct.Struct("<B?")
-
-
-def _has_null(items: Sequence[Any]) -> bool:
-    if len(items) <= _ITEMS_AT_ONCE:
-        return None in items
-    for start in range(0, len(items), _ITEMS_AT_ONCE):
-        if None in items[start : start + _ITEMS_AT_ONCE]:
-            return True
-        breathe()
-    return False
 
 
 def _array(element: int) -> Variable:
@@ -289,12 +279,10 @@ def _array(element: int) -> Variable:
 
     def encode(value: Any) -> bytes:
         elements, dims, lower = value.elements, value.dims, value.lower
-        has_nulls = _has_null(elements)
+        has_nulls = None in elements
         head = _ARRAY_HEAD.pack(len(dims), has_nulls)
         head += struct.pack(f"<{2 * len(dims)}i", *dims, *lower)
-        if has_nulls:
-            head += _null_bits(elements)
-        return copies.joined([head, encode_all(elements)])
+        return copies.joined([head, _null_bits(elements) if has_nulls else b"", *encode_all(elements)])
 
     def decode(data: bytes) -> Any:
         count, has_nulls = _ARRAY_HEAD.unpack_from(data)
@@ -304,11 +292,8 @@ def _array(element: int) -> Variable:
         total = prod(dims) if count else 0
         if not 0 <= total <= 8 * len(data):  # a null takes a bit at least
             raise ValueError("array is larger than its bytes")
-        if not has_nulls:
-            return _Classes.array(decode_all(data, at, total, 0), dims, lower)
-        bitmap_size = (total + 7) // 8
-        nulls = int.from_bytes(data[at : at + bitmap_size], "little")
-        return _Classes.array(decode_all(data, at + bitmap_size, total, nulls), dims, lower)
+        nulls = data[at : at + (total + 7) // 8] if has_nulls else b""
+        return _Classes.array(decode_all(data, at + len(nulls), total, nulls), dims, lower)
 
     return Variable(encode, decode)
 
@@ -369,9 +354,9 @@ def _multirange(ranges: Variable) -> Variable:
 
     def decode(data: bytes) -> Any:
         (count,) = _COUNT.unpack_from(data)
-        return _Classes.multirange(decode_all(data, _COUNT.size, count, 0))
+        return _Classes.multirange(decode_all(data, _COUNT.size, count, b""))
 
-    return Variable(lambda value: _COUNT.pack(len(value)) + encode_all(value), decode)
+    return Variable(lambda value: copies.joined([_COUNT.pack(len(value)), *encode_all(value)]), decode)
 
 
 # ---- composite values: count:2 size of the names:2 types:4* ends of the fields:4* names, null bitmap, fields ---------
@@ -410,25 +395,26 @@ def _decode_record(data: bytes) -> Any:
 
 _RECORD: Final = Variable(_encode_record, _decode_record)
 
-ItemsEncode = Callable[[Sequence[Any]], bytes]
-ItemsDecode = Callable[[bytes, int, int, int], tuple[Any, ...]]
-"""(data, offset, count, null bitmap) -> elements."""
+ItemsEncode = Callable[[Sequence[Any]], list[bytes]]
+ItemsDecode = Callable[[bytes, int, int, bytes], Sequence[Any]]
+"""(data, offset, count, null bitmap or nothing) -> elements."""
 
 
 def _null_bits(items: Sequence[Any]) -> bytes:
     """As `null_bitmap`, for many values."""
-    bits = bytearray((len(items) + 7) // 8)
-    for i, item in enumerate(items):
-        if item is None:
-            bits[i >> 3] |= 1 << (i & 7)
-    return bytes(bits)
+    return b"".join(
+        [null_bitmap(some).to_bytes((len(some) + 7) // 8, "little") for some in copies.slices(items, CHUNK)]
+    )
 
 
-def _with_nulls(items: Sequence[Any], nulls: int) -> tuple[Any, ...]:
-    if not nulls:
-        return tuple(items)
-    bitmap = nulls.to_bytes((len(items) + 7) // 8, "little")  # a shift of a long number would copy it
-    return tuple([None if bitmap[i >> 3] >> (i & 7) & 1 else item for i, item in enumerate(items)])
+def _portions(count: int, nulls: bytes, decode: Callable[[int, int, int], Sequence[Any]]) -> Sequence[Any]:
+    """The items that `decode(first, count, null bitmap)` gives, a chunk at a time."""
+
+    def portion(first: int) -> Sequence[Any]:
+        bitmap = int.from_bytes(nulls[first // 8 : (first + CHUNK) // 8], "little")
+        return decode(first, min(count - first, CHUNK), bitmap)
+
+    return frozen(portion(0) if count <= CHUNK else chain.from_iterable(map(portion, range(0, count, CHUNK))))
 
 
 def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
@@ -436,50 +422,56 @@ def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
     size = struct.calcsize("<" + code)
     null = filler(width)
 
-    def encode(elements: Sequence[Any]) -> bytes:
+    def encode(elements: Sequence[Any]) -> list[bytes]:
         pieces: list[bytes] = []
-        for part in parts(elements):
-            packed = [null if item is None else to_packed(item) if to_packed else item for item in part]
+        for some in copies.slices(elements, CHUNK):
+            packed = [null if item is None else to_packed(item) if to_packed else item for item in some]
             pieces.append(b"".join(packed) if code.endswith("s") else struct.pack(f"<{len(packed)}{code}", *packed))
-        return copies.joined(pieces)
+        return pieces
 
-    def decode(data: bytes, at: int, count: int, nulls: int) -> tuple[Any, ...]:
-        items: tuple[Any, ...]
-        if code.endswith("s"):
-            items = tuple([data[start : start + size] for start in range(at, at + count * size, size)])
-        else:
-            found: list[Any] = []
-            for start in range(0, count, _ITEMS_AT_ONCE):
-                some = min(count - start, _ITEMS_AT_ONCE)
-                found += struct.unpack_from(f"<{some}{code}", data, at + start * size)
-                breathe()
-            items = tuple(found)
-        if from_packed is not None:
-            items = tuple([from_packed(item) for part in parts(items) for item in part])
-        return _with_nulls(items, nulls)
+    def decode(data: bytes, at: int, count: int, nulls: bytes) -> Sequence[Any]:
+        def portion(first: int, some: int, bitmap: int) -> Sequence[Any]:
+            start = at + first * size
+            items: Sequence[Any]
+            if code.endswith("s"):
+                items = [data[place : place + size] for place in range(start, start + some * size, size)]
+            else:
+                items = struct.unpack_from(f"<{some}{code}", data, start)
+            if from_packed is not None:
+                items = list(map(from_packed, items))
+            return [None if bitmap >> i & 1 else item for i, item in enumerate(items)] if bitmap else items
+
+        return _portions(count, nulls, portion)
 
     return encode, decode
 
 
 def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
+    """Where each item ends, and then the items."""
     encode_item, decode_item = codec
 
-    def encode(elements: Sequence[Any]) -> bytes:
-        pieces = [b"" if item is None else encode_item(item) for part in parts(elements) for item in part]
-        ends = accumulate(map(len, pieces))
-        return copies.joined([struct.pack(f"<{len(pieces)}I", *ends), *pieces])
+    def encode(elements: Sequence[Any]) -> list[bytes]:
+        heads, bodies, end = [], [], 0
+        for some in copies.slices(elements, CHUNK):
+            pieces = [b"" if item is None else encode_item(item) for item in each(some)]
+            _, *ends = accumulate(map(len, pieces), initial=end)
+            end = ends[-1]
+            heads.append(struct.pack(f"<{len(ends)}I", *ends))
+            bodies.append(copies.joined(pieces))
+        return heads + bodies
 
-    def decode(data: bytes, at: int, count: int, nulls: int) -> tuple[Any, ...]:
-        ends = struct.unpack_from(f"<{count}I", data, at)
-        at += 4 * count
-        items: list[Any] = []
-        bitmap = nulls.to_bytes((count + 7) // 8, "little")
-        start = 0
-        for i, end in enumerate(ends):
-            null = bitmap[i >> 3] >> (i & 7) & 1
-            items.append(None if null else decode_item(copies.part(data, at + start, at + end)))
-            start = end
-            breathe()
-        return tuple(items)
+    def decode(data: bytes, at: int, count: int, nulls: bytes) -> Sequence[Any]:
+        body = at + 4 * count
+
+        def portion(first: int, some: int, bitmap: int) -> Sequence[Any]:
+            start = _COUNT.unpack_from(data, at + 4 * (first - 1))[0] if first else 0
+            items = []
+            for i, end in enumerate(struct.unpack_from(f"<{some}I", data, at + 4 * first)):
+                items.append(None if bitmap >> i & 1 else decode_item(copies.part(data, body + start, body + end)))
+                start = end
+                breathe()
+            return items
+
+        return _portions(count, nulls, portion)
 
     return encode, decode

@@ -131,7 +131,7 @@ def _array(
             breathe()
     except (DatabaseError, _NotPlainError):
         return None
-    return Const(Array(tuple(made)), array_type, typmod)
+    return Const(Array(made), array_type, typmod)
 
 
 def _converted(values: Sequence[Value], conversions: Mapping[type, Conversion | None]) -> Iterable[Any]:

@@ -96,7 +96,7 @@ def _arrays(values: pa.ListArray, element: int, scale: int) -> Iterable[Array | 
     else:
         elements = iter(_plain(inner, element))
     lengths = values.value_lengths().to_pylist()
-    return [None if length is None else Array(tuple(islice(elements, length))) for length in lengths]
+    return [None if length is None else Array(islice(elements, length)) for length in lengths]
 
 
 def _shifted(values: Iterable[int | None], by: int) -> list[int | None]:

@@ -193,7 +193,7 @@ def _lists(elements_of: TextsOf, type_oid: int, element: int, settings: TypeSett
         elements = [None if text is None else read(text) for text in found]
         return pa.array(
             [
-                write(Array(tuple(elements[start - first : end - first]))) if valid else None
+                write(Array(elements[start - first : end - first])) if valid else None
                 for (start, end), valid in zip(pairwise(offsets), array.is_valid().to_pylist(), strict=True)
             ],
             pa.string(),

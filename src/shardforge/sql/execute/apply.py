@@ -131,7 +131,7 @@ class Apply(Operator):
         if kind == "array":
             with Account(run) as account:
                 values = [row[0] for row in await self._inner.all_rows(run, account)]
-            return _stacked(values) if self._nested else Array(tuple(values))
+            return _stacked(values) if self._nested else Array(values)
         rows = await self._inner.all_rows(run)
         if self._probe is None:
             return Collected(rows)
@@ -192,5 +192,5 @@ def _stacked(arrays: list[Array | None]) -> Array:
     first = present[0]
     if any(array.dims != first.dims for array in present):
         raise QueryError("cannot accumulate arrays of different dimensionality", "2202E")
-    elements = tuple([element for array in present for element in array.elements])
+    elements = (element for array in present for element in array.elements)
     return Array(elements, (len(present), *first.dims), (1, *first.lower))

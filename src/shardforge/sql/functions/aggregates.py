@@ -32,7 +32,6 @@ from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 
 @dataclass(slots=True, frozen=True)
@@ -335,7 +334,7 @@ def _array_agg(arg_types: tuple[int, ...], result_type: int) -> AggregateImpleme
 
 
 def _array_of(state: list[Any] | None) -> Array | None:
-    return None if state is None else Array(tuple(each(state)))
+    return None if state is None else Array(state)
 
 
 def _stacked(state: list[Array | None] | None) -> Array | None:
@@ -353,7 +352,7 @@ def _stacked(state: list[Array | None] | None) -> Array | None:
             raise QueryError("cannot accumulate arrays of different dimensionality", "2202E")
         elements += item.elements
     assert first is not None, "tested above"
-    return Array(tuple(elements), (len(state), *first.dims), (1, *first.lower))
+    return Array(elements, (len(state), *first.dims), (1, *first.lower))
 
 
 # ---------------------------------------------------------------- variance and regression

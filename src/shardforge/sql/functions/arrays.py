@@ -1,6 +1,6 @@
 """Array functions that need no element comparison: shape, concatenation, subscripts and assignment.
 
-`subscript`, `slice_array`, `assign_element`, `assign_slice`, `build_array` and `build_nested` serve the expression
+`subscript`, `slice_array`, `assign_element`, `assign_slice` and `build_nested` serve the expression
 compiler; the others are SQL functions. Comparing functions are in arrays_compare, text in arrays_text.
 Source: PostgreSQL 15, sections 8.15 and 9.19, and src/backend/utils/adt/arrayfuncs.c.
 """
@@ -8,21 +8,19 @@ Source: PostgreSQL 15, sections 8.15 and 9.19, and src/backend/utils/adt/arrayfu
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from math import prod
 from typing import Any
 
+from shardforge.chunks import in_a_row, repeated
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.array import (
     EMPTY,
     MAX_DIMENSIONS,
     MAX_ELEMENTS,
-    between,
     check_size,
     dimensions_text,
-    has_null,
-    in_a_row,
-    repeated,
     subscript_error,
     too_many_dimensions,
 )
@@ -35,11 +33,6 @@ Bound = int | None
 
 
 # Construction -------------------------------------------------------------------------------------
-
-
-def build_array(elements: Sequence[Any]) -> Array:
-    """ARRAY[a, b, ...] of scalars; also the result of array_agg and of ARRAY(SELECT ...)."""
-    return Array(tuple(each(elements)))
 
 
 def build_nested(arrays: Sequence[Array | None]) -> Array:
@@ -57,8 +50,7 @@ def _stack(arrays: Sequence[Array]) -> Array:
     first = arrays[0]
     if len(first.dims) >= MAX_DIMENSIONS:
         raise too_many_dimensions(len(first.dims) + 1)
-    elements = tuple(item for a in each(arrays) for item in each(a.elements))
-    return Array(elements, (len(arrays), *first.dims), (1, *first.lower))
+    return Array(chain.from_iterable(a.elements for a in each(arrays)), (len(arrays), *first.dims), (1, *first.lower))
 
 
 # Subscripts -----------------------------------------------------------------------------------------
@@ -90,11 +82,10 @@ def slice_array(array: Array | None, bounds: Sequence[tuple[Bound, Bound]]) -> A
         if start >= stop:
             return EMPTY
         ranges.append(range(start - lower, stop - lower))
+    dims = tuple(map(len, ranges))
     if len(ranges) == 1:
-        elements = between(array.elements, ranges[0].start, ranges[0].stop)
-    else:
-        elements = tuple(array.elements[offset] for offset in _offsets(ranges, array.dims))
-    return Array(elements, tuple(len(r) for r in ranges))
+        return Array(array.elements[ranges[0].start : ranges[0].stop], dims)
+    return Array(map(array.elements.__getitem__, _offsets(ranges, array.dims)), dims)
 
 
 def _offset(where: Sequence[int], dims: Sequence[int]) -> int:
@@ -130,13 +121,12 @@ def assign_element(array: Array | None, indices: Sequence[int | None], value: An
     return Array(_overwritten(array.elements, _offset(local, array.dims), (value,)), array.dims, array.lower)
 
 
-def _overwritten(elements: tuple[Any, ...], start: int, run: tuple[Any, ...]) -> tuple[Any, ...]:
+def _overwritten(elements: Sequence[Any], start: int, run: Sequence[Any]) -> Sequence[Any]:
     """The elements with `run` in the place of those from `start` on. It may reach beyond either end."""
-    before = between(elements, 0, min(max(start, 0), len(elements)))
-    return in_a_row(in_a_row(before, run), between(elements, max(start + len(run), 0), len(elements)))
+    return in_a_row(elements[: max(start, 0)], run, elements[max(start + len(run), 0) :])
 
 
-def _with_run(array: Array, low: int, run: tuple[Any, ...]) -> Array:
+def _with_run(array: Array, low: int, run: Sequence[Any]) -> Array:
     """A one-dimensional array with `run` from subscript `low` on. NULLs fill a gap between them."""
     lower, size = array.lower[0], len(array.elements)
     start, stop = min(low, lower), max(low + len(run), lower + size)
@@ -165,15 +155,25 @@ def assign_slice(array: Array | None, bounds: Sequence[tuple[Bound, Bound]], sou
             raise subscript_error("array subscript out of range")
         ranges.append((low, high))
     count = prod(high - low + 1 for low, high in ranges)
+    check_size((count,))
     if count > len(source.elements):
         raise subscript_error("source array too small")
     if len(ranges) == 1:
-        return _with_run(array, ranges[0][0], between(source.elements, 0, count))
-    elements = list(each(array.elements))
+        return _with_run(array, ranges[0][0], source.elements[:count])
     spans = [range(low - lower, high - lower + 1) for (low, high), lower in zip(ranges, array.lower, strict=True)]
-    for offset, value in zip(_offsets(spans, array.dims), source.elements, strict=False):
-        elements[offset] = value
-    return Array(tuple(each(elements)), array.dims, array.lower)
+    changes = zip(_offsets(spans, array.dims), source.elements, strict=False)
+    return Array(_changed(array.elements, changes), array.dims, array.lower)
+
+
+def _changed(elements: Sequence[Any], changes: Iterator[tuple[int, Any]]) -> Iterator[Any]:
+    """The elements, with other values at some offsets, which come in order."""
+    offset, value = next(changes)
+    for at, element in enumerate(elements):
+        if at == offset:
+            yield value
+            offset, value = next(changes, (-1, None))
+        else:
+            yield element
 
 
 def _new_slice(bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
@@ -184,13 +184,16 @@ def _new_slice(bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
                 "array slice subscript must provide both boundaries",
                 "When assigning to a slice of an empty array value, slice boundaries must be fully specified.",
             )
-        if low > high:
+        if low > high + 1:
             raise QueryError(f"array size exceeds the maximum allowed ({MAX_ELEMENTS})", "54000")
         dims.append(high - low + 1)
         lowers.append(low)
+    if 0 in dims:
+        return EMPTY
+    check_size(dims)
     if prod(dims) > len(source.elements):
         raise subscript_error("source array too small")
-    return Array(between(source.elements, 0, prod(dims)), tuple(dims), tuple(lowers))
+    return Array(source.elements[: prod(dims)], tuple(dims), tuple(lowers))
 
 
 # Shape ----------------------------------------------------------------------------------------------
@@ -316,7 +319,7 @@ def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | 
     for given in (dims, lower):
         if len(given.dims) > 1:
             raise subscript_error("wrong number of array subscripts", "Dimension array must be one dimensional.")
-        if has_null(given.elements):
+        if None in given.elements:
             raise QueryError("dimension values cannot be null", "22004")
     if len(dims.elements) > MAX_DIMENSIONS:
         raise too_many_dimensions(len(dims.elements))
@@ -329,7 +332,7 @@ def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | 
         raise QueryError("array size exceeds the maximum allowed (134217727)", "54000")
     check_size(dims.elements)
     count = prod(dims.elements) if dims.elements else 0
-    return Array(repeated(value, count), dims.elements, lower.elements) if count else EMPTY
+    return Array(repeated(value, count), tuple(dims.elements), tuple(lower.elements)) if count else EMPTY
 
 
 @implements("trim_array")

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.comparison import ordered, three_way
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.array import EMPTY, between, has_null
+from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.values import Array
 from shardforge.turns import each, parts
 
@@ -75,7 +76,7 @@ def _keys(key: Key, array: Array) -> set[Any]:
 
 def _has_all(key: Key, array: Array, wanted: Array) -> bool:
     """Whether each element of `wanted` is in the array."""
-    if has_null(wanted.elements):
+    if None in wanted.elements:
         return False
     missing = _keys(key, wanted)
     for part in parts(array.elements):
@@ -146,7 +147,7 @@ def array_position_start(arg_types: tuple[int, ...], _result_type: int) -> Calla
         if array is None:
             return None
         _search_one_dimension(array)
-        may_match = wanted is not None or has_null(array.elements)
+        may_match = wanted is not None or None in array.elements
         if array.dims and start is None and may_match:
             raise QueryError("initial position must not be null", "22004")
         return _position(key, array, wanted, start)
@@ -161,7 +162,7 @@ def _position(key: Key, array: Array, wanted: Any, start: int | None) -> int | N
     matches = _matcher(key, wanted)
     lower = array.lower[0]
     first = 0 if start is None else max(0, start - lower)
-    for at, item in enumerate(each(between(array.elements, first, len(array.elements))), first):
+    for at, item in enumerate(each(array.elements[first:]), first):
         if matches(item):
             return lower + at
     return None
@@ -180,7 +181,7 @@ def array_positions(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
             return EMPTY
         matches = _matcher(key, wanted)
         first = array.lower[0]
-        return Array(tuple(at for at, item in enumerate(each(array.elements), first) if matches(item)))
+        return Array(at for at, item in enumerate(each(array.elements), first) if matches(item))
 
     return call
 
@@ -196,7 +197,7 @@ def array_remove(arg_types: tuple[int, ...], _result_type: int) -> Callable[...,
         if len(array.dims) > 1:
             raise QueryError("removing elements from multidimensional arrays is not supported", "0A000")
         matches = _matcher(key, unwanted)
-        kept = tuple(item for item in each(array.elements) if not matches(item))
+        kept = frozen(item for item in each(array.elements) if not matches(item))
         return Array(kept, (len(kept),), array.lower) if kept else EMPTY
 
     return call
@@ -211,7 +212,7 @@ def array_replace(arg_types: tuple[int, ...], _result_type: int) -> Callable[...
         if array is None:
             return None
         matches = _matcher(key, old)
-        items = tuple(new if matches(item) else item for item in each(array.elements))
+        items = (new if matches(item) else item for item in each(array.elements))
         return Array(items, array.dims, array.lower)
 
     return call
@@ -225,7 +226,7 @@ def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callabl
     def call(value: Any, thresholds: Array) -> int:
         if len(thresholds.dims) > 1:
             raise QueryError("thresholds must be one-dimensional array", "2202E")
-        if has_null(thresholds.elements):
+        if None in thresholds.elements:
             raise QueryError("thresholds array must not contain NULLs", "22004")
         target = key(value)
         low, high = 0, len(thresholds.elements)

@@ -76,7 +76,7 @@ def string_to_array(text: str | None, separator: str | None) -> Array | None:
 @implements("text_to_array_null")
 def string_to_array_null(text: str | None, separator: str | None, null: str | None) -> Array | None:
     """Text cut at each separator, with a text that means NULL."""
-    return None if text is None else Array(tuple(_split(text, separator, null)))
+    return None if text is None else Array(_split(text, separator, null))
 
 
 @implements("text_to_table")

@@ -179,7 +179,7 @@ def pg_get_statisticsobjdef_columns(context: EvalContext, oid: int) -> str | Non
 def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array | None:
     """The expressions among it."""
     found = context.catalog.get_statisticsdef(oid)
-    return Array(tuple(found[2])) if found is not None and found[2] else None
+    return Array(found[2]) if found is not None and found[2] else None
 
 
 implements("pg_relation_is_publishable")(lambda oid: False)

@@ -39,7 +39,7 @@ implements("enum_last", context=True, typed=True)(_end(-1))
 @implements("enum_range_all", context=True, typed=True)
 def enum_range_all(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array]:
     """Every value, in order."""
-    return lambda context, _value: Array(tuple(_values(context, arg_types[0])))
+    return lambda context, _value: Array(_values(context, arg_types[0]))
 
 
 @implements("enum_range_bounds", context=True, typed=True)
@@ -48,6 +48,6 @@ def enum_range_bounds(arg_types: tuple[int, ...], _result_type: int) -> Callable
 
     def between(context: EvalContext, low: float | None, high: float | None) -> Array:
         values = _values(context, arg_types[0])
-        return Array(tuple(v for v in values if (low is None or low <= v) and (high is None or v <= high)))
+        return Array(v for v in values if (low is None or low <= v) and (high is None or v <= high))
 
     return between

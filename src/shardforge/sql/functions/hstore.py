@@ -24,7 +24,7 @@ _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?")
 
 
 def _texts(items: Iterable[str | None]) -> Array:
-    return Array(tuple(items))
+    return Array(items)
 
 
 # ---------------------------------------------------------------- making
@@ -129,7 +129,7 @@ def fetch(value: Hstore, key: str) -> str | None:
 def slice_array(value: Hstore, keys: Array) -> Array:
     """The texts under names."""
     known = _by_name(value)
-    return Array(tuple(map(known.get, each(keys.elements))), keys.dims, keys.lower)
+    return Array(map(known.get, each(keys.elements)), keys.dims, keys.lower)
 
 
 @implements("hstore_slice_to_hstore")
@@ -187,7 +187,7 @@ implements("hstore_to_array")(lambda value: _texts([text for pair in each(value)
 @implements("hstore_to_matrix")
 def to_matrix(value: Hstore) -> Array:
     """Rows of a name and its text."""
-    return Array(tuple(text for pair in each(value) for text in pair), (len(value), 2), (1, 1)) if value else Array(())
+    return Array((text for pair in each(value) for text in pair), (len(value), 2), (1, 1)) if value else Array(())
 
 
 @implements("hstore_each")

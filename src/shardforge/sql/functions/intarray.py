@@ -5,13 +5,13 @@ Source: PostgreSQL 15, contrib/intarray/_int_op.c.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from itertools import groupby
 from typing import Any
 
+from shardforge.chunks import frozen, in_a_row
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.array import between, has_null, in_a_row
 from shardforge.sql.types.query_int import query_tree
 from shardforge.sql.types.values import Array, in_order
 from shardforge.turns import each
@@ -29,15 +29,15 @@ def _members(array: Array) -> frozenset[int]:
     return found
 
 
-def _items(array: Array) -> tuple[int, ...]:
+def _items(array: Array) -> Sequence[int]:
     """Raises: 22004."""
-    if has_null(array.elements):
+    if None in array.elements:
         raise _has_nulls()
     return array.elements
 
 
-def _sorted(numbers: Collection[int], *, descending: bool = False) -> tuple[int, ...]:
-    return tuple(in_order(numbers, None, descending))
+def _sorted(numbers: Collection[int], *, descending: bool = False) -> Sequence[int]:
+    return frozen(in_order(numbers, None, descending))
 
 
 implements("_int_contains")(lambda one, other: _members(one) >= _members(other))
@@ -77,7 +77,7 @@ def uniq(array: Array) -> Array:
 @implements("intarray_del_elem")
 def without(array: Array, number: int) -> Array:
     """Without a number."""
-    return Array(tuple(item for item in each(_items(array)) if item != number))
+    return Array(item for item in each(_items(array)) if item != number)
 
 
 @implements("idx")
@@ -92,7 +92,7 @@ def subarray(array: Array, start: int, length: int = 0) -> Array:
     items = _items(array)
     first = start - 1 if start > 0 else start + len(items) if start < 0 else 0
     end = len(items) + length if length <= 0 else first + length
-    return Array(between(items, max(first, 0), min(max(end, 0), len(items))))
+    return Array(items[max(first, 0) : max(end, 0)])
 
 
 def _holds(tree: tuple[Any, ...], numbers: frozenset[int]) -> bool:

@@ -115,7 +115,7 @@ class _Reader:
         elements: list[Any] = []
         dims: list[int] = [-1] * depth
         self.collect(item, 0, dims, elements)
-        return Array(tuple(elements), tuple(dims)) if elements else EMPTY
+        return Array(elements, tuple(dims)) if elements else EMPTY
 
     def collect(self, item: _Item, level: int, dims: list[int], elements: list[Any]) -> None:
         assert self.element is not None, "only arrays collect"

@@ -60,7 +60,7 @@ def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
     everybody, owners = DEFAULTS[kind]
     name = context.catalog.regrole_out(owner)
     items = [f"{who}={may}/{name}" for who, may in (("", everybody), (name, owners)) if may]
-    return Array(tuple(items))
+    return Array(items)
 
 
 @implements("aclexplode", context=True)

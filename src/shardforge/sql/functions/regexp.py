@@ -253,7 +253,7 @@ def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[
 def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
     """What lies between the matches, as an array."""
     regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_array()"))
-    return Array(tuple(_split(regex, text)))
+    return Array(_split(regex, text))
 
 
 def _split(regex: Regex, text: str) -> list[str]:

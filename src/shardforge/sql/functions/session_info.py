@@ -99,7 +99,7 @@ def current_schema(context: EvalContext) -> str | None:
 @implements("current_schemas", context=True)
 def current_schemas(context: EvalContext, implicit: bool) -> Any:
     """The schemas searched, with pg_catalog when `implicit`."""
-    return Array(tuple(context.catalog.current_schemas(implicit)))
+    return Array(context.catalog.current_schemas(implicit))
 
 
 @implements("pg_my_temp_schema", context=True)
@@ -158,7 +158,7 @@ def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> boo
 @implements("pg_blocking_pids", context=True)
 def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
     """The sessions that one waits for."""
-    return Array(tuple(context.session.instance.blocking_pids(pid)))
+    return Array(context.session.instance.blocking_pids(pid))
 
 
 @implements("pg_safe_snapshot_blocking_pids")

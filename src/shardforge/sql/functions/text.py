@@ -39,7 +39,7 @@ def check_length(length: int) -> None:
 
 def text_array(values: list[str | None] | list[str]) -> Array:
     """A text[] of one dimension."""
-    return Array(tuple(values))
+    return Array(values)
 
 
 # ---------------------------------------------------------------- case, length, order

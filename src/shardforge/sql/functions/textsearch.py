@@ -217,7 +217,7 @@ implements("tsvector_strip")(lambda vector: tuple((lexeme, ()) for lexeme, _ in 
 implements("tsvector_length")(len)
 implements("tsvector_delete_str")(lambda vector, gone: tuple(entry for entry in vector if entry[0] != gone))
 implements("tsvector_delete_arr")(lambda vector, gone: tuple(e for e in vector if e[0] not in gone.elements))
-implements("tsvector_to_array")(lambda vector: Array(tuple(lexeme for lexeme, _ in vector)))
+implements("tsvector_to_array")(lambda vector: Array(lexeme for lexeme, _ in vector))
 
 
 @implements("array_to_tsvector")
@@ -234,8 +234,8 @@ def array_to_tsvector(array: Array) -> TsVector:
 def unnest(vector: TsVector) -> Iterator[tuple[str, Array | None, Array | None]]:
     """(lexeme, positions, weights)."""
     for lexeme, places in vector:
-        positions = Array(tuple(place >> 2 for place in places)) if places else None
-        yield lexeme, positions, Array(tuple(WEIGHTS[place & 3] for place in places)) if places else None
+        positions = Array(place >> 2 for place in places) if places else None
+        yield lexeme, positions, Array(WEIGHTS[place & 3] for place in places) if places else None
 
 
 for _name in ("eq", "ne", "lt", "le", "gt", "ge"):

@@ -75,7 +75,7 @@ def ts_debug(context: EvalContext, configuration: int, text: str) -> Iterator[_R
         dictionaries = used.get(token.kind, ())
         found = [(oid, ts_lexize(context, oid, token.text)) for oid in dictionaries]
         known = next((pair for pair in found if pair[1] is not None), found[0] if found else (None, None))
-        yield *_DESCRIPTIONS[token.kind], token.text, Array(tuple(dictionaries)), *known
+        yield *_DESCRIPTIONS[token.kind], token.text, Array(dictionaries), *known
 
 
 @implements("ts_debug(text)", context=True)

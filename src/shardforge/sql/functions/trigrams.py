@@ -81,7 +81,7 @@ def _characters(pattern: str) -> Iterator[tuple[str, bool]]:
 @implements("show_trgm")
 def show_trgm(text: str) -> Array:
     """The pieces of a text, in order."""
-    return Array(tuple(sorted(trigrams(text), key=str.encode)))
+    return Array(sorted(trigrams(text), key=str.encode))
 
 
 @implements("similarity")

@@ -162,7 +162,7 @@ def from_python(value: Any, type_oid: int, context: EvalContext) -> Any:
     found = find_type(type_oid)
     if isinstance(value, list) and found is not None and found.element:
         elements, dims = _flat(value)
-        return Array(tuple(from_python(item, found.element, context) for item in elements), dims if elements else ())
+        return Array((from_python(item, found.element, context) for item in elements), dims if elements else ())
     text = str(value).lower() if isinstance(value, bool) else str(value)
     return input_function(type_oid, context.settings)(text)
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from math import prod
 from typing import Any
 
 from shardforge import copies
+from shardforge.chunks import CHUNK, frozen
 from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.sql.types.base import (
@@ -30,13 +32,14 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, bury, each, hide, parts, tuple_of
+from shardforge.turns import breathe, bury, each, parts
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
 EMPTY = Array(())
 
 _SPACE = " \t\n\r\v\f"
+_BLANKS = re.compile(f"[{_SPACE}]*")
 _PLAIN = re.compile(r"[^\"\\{}\s,]+(?:,[^\"\\{}\s,]+)*")
 _READ_AT_ONCE = 100_000
 _IN_QUOTES = re.compile(r'[^"\\]{0,8192}')
@@ -68,33 +71,11 @@ def check_size(dims: Sequence[int]) -> None:
         raise QueryError(f"array size exceeds the maximum allowed ({MAX_ELEMENTS})", "54000")
 
 
-def has_null(elements: Sequence[Any]) -> bool:
-    """Whether an element is NULL."""
-    return None in elements if len(elements) <= STRETCH else any(map(has_null, copies.slices(elements, STRETCH)))
-
-
-def in_a_row(first: tuple[Any, ...], second: tuple[Any, ...]) -> tuple[Any, ...]:
-    """`first + second`."""
-    if len(first) + len(second) <= STRETCH:
-        return first + second
-    return tuple_of(len(first) + len(second), chain(copies.slices(first, STRETCH), copies.slices(second, STRETCH)))
-
-
-def between(elements: tuple[Any, ...], start: int, stop: int) -> tuple[Any, ...]:
-    """`elements[start:stop]`, for bounds inside them."""
-    if stop - start <= STRETCH:
-        return elements[start:stop]
-    return tuple_of(stop - start, (elements[at.start : at.stop] for at in copies.slices(range(start, stop), STRETCH)))
-
-
-def repeated(value: Any, count: int) -> tuple[Any, ...]:
-    """`(value,) * count`."""
-    if count <= STRETCH:
-        return (value,) * count
-    return tuple_of(count, ((value,) * len(some) for some in copies.slices(range(count), STRETCH)))
-
-
 # Text input -------------------------------------------------------------------------------------
+
+
+def _after_blanks(text: str, at: int) -> int:
+    return copies.run_end(_BLANKS, text, at)
 
 
 class _Reader:
@@ -111,9 +92,8 @@ class _Reader:
         return _malformed(self.text, detail)
 
     def peek(self) -> str:
-        while self.at < len(self.text) and self.text[self.at] in _SPACE:
-            self.at += 1
-            breathe()
+        if self.at < len(self.text) and self.text[self.at] in _SPACE:
+            self.at = _after_blanks(self.text, self.at)
         if self.at >= len(self.text):
             raise self.fail("Unexpected end of input.")
         return self.text[self.at]
@@ -217,12 +197,12 @@ _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?")
 
 def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
     """Explicit bounds such as [2:3][0:1]= and where they end."""
-    at = len(text) - len(text.lstrip(_SPACE))
+    at = _after_blanks(text, 0)
     bounds: list[tuple[int, int]] = []
     while text.startswith("[", at):
         if len(bounds) >= MAX_DIMENSIONS:
             raise too_many_dimensions(len(bounds) + 1)
-        match = _DIMENSION.match(text, at)
+        match = _DIMENSION.match(text, at, at + copies.SMALL)
         assert match is not None, "it begins with a bracket"
         first, second = match.groups()
         if not first:
@@ -235,50 +215,45 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
         if upper < lower:
             raise subscript_error("upper bound cannot be less than lower bound")
         bounds.append((lower, upper))
-        at = match.end() + 1
-        at += len(text[at:]) - len(text[at:].lstrip(_SPACE))
+        at = _after_blanks(text, match.end() + 1)
     if not bounds:
         if not text.startswith("{", at):
             raise _malformed(text, 'Array value must start with "{" or dimension information.')
         return [], at
     if not text.startswith("=", at):
         raise _malformed(text, 'Missing "=" after array dimensions.')
-    at += 1
-    at += len(text[at:]) - len(text[at:].lstrip(_SPACE))
+    at = _after_blanks(text, at + 1)
     if not text.startswith("{", at):
         raise _malformed(text, 'Array contents must start with "{".')
     return bounds, at
 
 
-def _plain_items(text: str, element: Input) -> list[Any] | None:
-    """The elements of an array of one dimension without quotes, blanks or long elements; None for any other text."""
+class _NotPlainError(Exception):
+    """The text of an array has quotes, blanks, long elements or several dimensions."""
+
+
+def _plain_items(text: str, element: Input) -> Iterator[list[Any]]:
+    """The elements of a text in braces, in portions. Raises: _NotPlainError."""
     start, last = 1, len(text) - 1
-    if not text.startswith("{") or not text.endswith("}") or last == start:
-        return None
-    items: list[Any] = []
-    if last > _READ_AT_ONCE:
-        hide(items)
     while start <= last:
-        end = text.find(",", start + _READ_AT_ONCE, last)
+        end = text.find(",", start + _READ_AT_ONCE, min(start + 2 * _READ_AT_ONCE, last))
         end = last if end < 0 else end
         if end - start > 2 * _READ_AT_ONCE or _PLAIN.fullmatch(text, start, end) is None:
-            return None
+            raise _NotPlainError
         for some in parts(text[start:end].split(",")):
-            items += [None if item.upper() == "NULL" else element(item) for item in some]
+            yield [None if item.upper() == "NULL" else element(item) for item in some]
         start = end + 1
-    return items
 
 
 def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     """Reads the text form, each element with `element`."""
-    if delimiter == "," and (plain := _plain_items(text, element)) is not None:
-        array = Array(tuple(each(plain)))
-        bury(plain)
-        return array
+    if delimiter == "," and text.startswith("{") and text.endswith("}"):
+        with suppress(_NotPlainError):
+            return Array(chain.from_iterable(_plain_items(text, element)))
     bounds, at = _read_bounds(text)
     reader = _Reader(text, at, delimiter)
     reader.level(0)
-    if text[reader.at :].strip(_SPACE):
+    if _after_blanks(text, reader.at) < len(text):
         raise _malformed(text, "Junk after closing right brace.")
     dims = tuple(reader.dims)
     if bounds and tuple(upper - lower + 1 for lower, upper in bounds) != dims:
@@ -288,7 +263,8 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     if prod(dims) != len(reader.elements):
         raise _malformed(text, _MISMATCH)
     check_size(dims)
-    elements = tuple(None if item is None else element(item) for item in each(reader.elements))
+    elements = frozen(None if item is None else element(item) for item in each(reader.elements))
+    bury(reader.elements)
     return Array(elements, dims, tuple(lower for lower, _ in bounds) if bounds else None)
 
 
@@ -321,11 +297,7 @@ def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
     """The text form, each element written with `element`."""
     if not value.elements:  # an empty oidvector has a dimension
         return "{}"
-    texts = [
-        "NULL" if item is None else quote_element(element(item), delimiter)
-        for part in parts(value.elements)
-        for item in part
-    ]
+    texts = ["NULL" if item is None else quote_element(element(item), delimiter) for item in each(value.elements)]
     body: str = nested(texts, value.dims, lambda items: copies.enclosed("{", items, delimiter, "}"))
     bury(texts)
     if any(bound != 1 for bound in value.lower):
@@ -339,6 +311,24 @@ def dimensions_text(value: Array) -> str:
 
 
 # Binary ---------------------------------------------------------------------------------------------
+
+
+def _received(data: bytes, at: int, count: int, receive_element: Receive) -> Iterator[Any]:
+    """The elements, which fill the data from `at` on."""
+    for _ in each(range(count)):
+        if at + 4 > len(data):
+            raise cut_short()
+        (length,) = struct.unpack_from(">i", data, at)
+        at += 4
+        if length < 0:
+            yield None
+            continue
+        if at + length > len(data):
+            raise cut_short()
+        yield receive_element(copies.part(data, at, at + length))
+        at += length
+    if at != len(data):
+        raise bad_binary()
 
 
 def _receive(array_type: SqlType, receive_element: Receive) -> Callable[[bytes], Array]:
@@ -358,39 +348,22 @@ def _receive(array_type: SqlType, receive_element: Receive) -> Callable[[bytes],
         if not count or not prod(dims):
             return EMPTY
         check_size(dims)
-        elements: list[Any] = []
-        for _ in each(range(prod(dims))):
-            if at + 4 > len(data):
-                raise cut_short()
-            (length,) = struct.unpack_from(">i", data, at)
-            at += 4
-            if length < 0:
-                elements.append(None)
-                continue
-            if at + length > len(data):
-                raise cut_short()
-            elements.append(receive_element(data[at : at + length]))
-            at += length
-        if at != len(data):
-            raise bad_binary()
-        return Array(tuple(each(elements)), dims, tuple(lower for _, lower in shape))
+        return Array(_received(data, at, prod(dims), receive_element), dims, tuple(lower for _, lower in shape))
 
     return receive
 
 
 def _send(array_type: SqlType, send_element: Send) -> Callable[[Array], bytes]:
     def send(value: Array) -> bytes:
-        out = bytearray(struct.pack(">iiI", len(value.dims), has_null(value.elements), array_type.element))
-        for size, lower in zip(value.dims, value.lower, strict=True):
-            out += struct.pack(">ii", size, lower)
-        for item in each(value.elements):
-            if item is None:
-                out += b"\xff\xff\xff\xff"
-            else:
-                data = send_element(item)
-                out += struct.pack(">i", len(data))
-                out += data
-        return bytes(out)
+        pieces = [struct.pack(">iiI", len(value.dims), None in value.elements, array_type.element)]
+        pieces += [struct.pack(">ii", *shape) for shape in zip(value.dims, value.lower, strict=True)]
+        for some in copies.slices(value.elements, CHUNK):
+            sent: list[bytes] = []
+            for item in each(some):
+                data = b"" if item is None else send_element(item)
+                sent += struct.pack(">i", -1 if item is None else len(data)), data
+            pieces.append(copies.joined(sent))
+        return copies.joined(pieces)
 
     return send
 
@@ -400,9 +373,9 @@ def array_sort_key(element: Callable[[Any], Any] | None) -> Callable[[Array], An
 
     def key(value: Array) -> Any:
         if element is None:
-            items = tuple([(1,) if v is None else (0, v) for some in parts(value.elements) for v in some])
+            items = frozen((1,) if v is None else (0, v) for v in value.elements)
         else:
-            items = tuple([(1,) if v is None else (0, element(v)) for some in parts(value.elements) for v in some])
+            items = frozen((1,) if v is None else (0, element(v)) for v in each(value.elements))
         return items, len(value.dims), value.dims, value.lower
 
     return key
@@ -413,7 +386,7 @@ def _coercion(element: Codec) -> Callable[[int, bool], Coercion]:
         assert element.coercion is not None, "array_codec offers coercion only then"
         apply = element.coercion(typmod, explicit)
         return lambda value: Array(
-            tuple(None if item is None else apply(item) for item in each(value.elements)),
+            (None if item is None else apply(item) for item in each(value.elements)),
             value.dims,
             value.lower,
         )

@@ -244,7 +244,7 @@ def changed_records(value: Any, oid: int, change: Callable[[Record, int], Record
         return value
     if isinstance(value, Array):
         elements = [changed_records(item, oid - 1, change) for part in parts(value.elements) for item in part]
-        return Array(tuple(elements), value.dims, value.lower)
+        return Array(elements, value.dims, value.lower)
     fields = [changed_records(item, kind, change) for item, kind in zip(value, value.types, strict=True)]
     return change(Record(fields, value.types, value.names), oid)
 

@@ -15,9 +15,10 @@ from heapq import merge
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
+from shardforge.chunks import frozen
 from shardforge.copies import STRETCH
 from shardforge.storage import valuecodec
-from shardforge.turns import ROWS, breathe, bury, bury_tree, each, hide
+from shardforge.turns import ROWS, breathe, bury, bury_tree, each
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 
@@ -74,10 +75,6 @@ def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descendin
     return merge(*runs, key=key, reverse=descending)
 
 
-_LONG_ARRAY = 100_000
-"""The garbage collector takes two milliseconds for so many elements."""
-
-
 class Array:
     """An SQL array: elements row-major, one length and one lower bound per dimension (none when empty)."""
 
@@ -85,15 +82,13 @@ class Array:
 
     def __init__(
         self,
-        elements: tuple[Any, ...],
+        elements: Iterable[Any],
         dims: tuple[int, ...] | None = None,
         lower: tuple[int, ...] | None = None,
     ) -> None:
-        self.elements = elements
-        if len(elements) > _LONG_ARRAY:
-            hide(elements)
+        self.elements = frozen(elements)
         if dims is None:
-            dims = (len(elements),) if elements else ()
+            dims = (len(self.elements),) if self.elements else ()
         self.dims = dims
         self.lower = (1,) * len(dims) if lower is None else lower
         self._members: tuple[Callable[[Any], Any] | None, frozenset[Any]] | None = None
@@ -102,7 +97,7 @@ class Array:
         """The elements by the `sort_key` of their type, None for NULL. They are kept."""
         known = self._members
         if known is None or known[0] is not key:
-            known = self._members = key, keys_of(each(self.elements), key)
+            known = self._members = key, keys_of(self.elements, key)
         return known[1]
 
     def __eq__(self, other: object) -> bool:
@@ -221,7 +216,7 @@ class LongJsonb(Jsonb):
 
     def __del__(self) -> None:
         # A long list takes long to let go even of items that live on. One that nobody else has may be emptied.
-        if isinstance(self.value, list) and len(self.value) > _LONG_ARRAY and sys.getrefcount(self.value) == 2:
+        if isinstance(self.value, list) and len(self.value) > STRETCH and sys.getrefcount(self.value) == 2:
             bury(self.value)
         else:
             bury_tree(self.value)

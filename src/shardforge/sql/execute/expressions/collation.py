@@ -34,4 +34,4 @@ def _collation_key(expression: tree.CollationKey, layout: Layout) -> Function:
 
 
 def _keys_of(array: Array | None, key_of: Callable[[str], bytes]) -> Array | None:
-    return None if array is None else Array(tuple(None if text is None else key_of(text) for text in array.elements))
+    return None if array is None else Array(None if text is None else key_of(text) for text in array.elements)

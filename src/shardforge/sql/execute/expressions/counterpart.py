@@ -25,7 +25,7 @@ def _counterpart(expression: Counterpart, layout: Layout) -> Function:
                 return Array(counterparts(ctx.eval, source, target, value))
             return limit(ctx.eval, source, target, value, low=want == "low")
         if isinstance(value, Array):
-            return Array(tuple([None if item is None else convert(ctx.eval, item) for item in value.elements]))
+            return Array([None if item is None else convert(ctx.eval, item) for item in value.elements])
         return convert(ctx.eval, value)
 
     return counterpart

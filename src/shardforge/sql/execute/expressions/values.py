@@ -48,7 +48,7 @@ def _array_cast(expression: tree.ArrayCast, layout: Layout) -> Function:
         value = arg(row, ctx)
         if value is None:
             return None
-        items = tuple(element((item,), ctx) for item in each(value.elements))
+        items = (element((item,), ctx) for item in each(value.elements))
         return Array(items, value.dims, value.lower)
 
     return cast
@@ -72,7 +72,7 @@ def _length_coercion(expression: tree.LengthCoercion, layout: Layout) -> Functio
 def _array(expression: tree.ArrayExpr, layout: Layout) -> Function:
     elements = [compile_expression(element, layout) for element in expression.elements]
     if not expression.nested:
-        return lambda row, ctx: Array(tuple([element(row, ctx) for element in elements]))
+        return lambda row, ctx: Array([element(row, ctx) for element in elements])
     return lambda row, ctx: build_nested([element(row, ctx) for element in elements])
 
 

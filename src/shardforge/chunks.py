@@ -1,0 +1,139 @@
+"""Sequences of millions of items that do not keep the event loop (`turns`). PURE.
+
+Python makes, copies, compares, hashes and frees a tuple in one call, which takes a second for 100 million items. So a
+long sequence is kept as many short tuples, and whatever goes over it breathes between two of them.
+
+    items = frozen(iterable)        a tuple if there are few items, and `Chunks` if there are many
+
+The number of items alone decides which it is. So equal sequences are of one class, and have one hash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import total_ordering
+from itertools import chain, islice, repeat
+from typing import Any, Final, TypeVar, overload
+
+from shardforge.turns import breathe, bury, hide
+
+T = TypeVar("T")
+
+CHUNK: Final = 512
+"""So many items go by between two breaths."""
+SHORT: Final = 8 * CHUNK
+"""A tuple has so many items at most."""
+
+
+@total_ordering
+class Chunks(Sequence[T]):
+    """More than SHORT items. Every chunk but the last is full."""
+
+    __slots__ = ("_chunks", "_count", "_hash")
+
+    def __init__(self, chunks: list[tuple[T, ...]], items: Iterable[T]) -> None:
+        """Full chunks, which other sequences may have too, and the items behind them."""
+        self._chunks = chunks
+        left = iter(items)
+        while chunk := tuple(islice(left, CHUNK)):
+            hide(chunk)
+            chunks.append(chunk)
+            breathe()
+        self._count = (len(chunks) - 1) * CHUNK + len(chunks[-1])
+        self._hash: int | None = None
+
+    def __del__(self) -> None:
+        bury(self._chunks.copy(), weight=CHUNK)  # a copy, because an iterator may still go over the list
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _of_chunks, (self._chunks,)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[T]:
+        return chain.from_iterable(_breathing(self._chunks))
+
+    def __reversed__(self) -> Iterator[T]:
+        return chain.from_iterable(map(reversed, _breathing(reversed(self._chunks))))
+
+    def __contains__(self, item: object) -> bool:
+        return any(item in chunk for chunk in _breathing(self._chunks))
+
+    @overload
+    def __getitem__(self, at: int) -> T: ...
+    @overload
+    def __getitem__(self, at: slice) -> Sequence[T]: ...
+    def __getitem__(self, at: int | slice) -> T | Sequence[T]:
+        places = range(self._count)[at]
+        if isinstance(places, int):
+            return self._chunks[places // CHUNK][places % CHUNK]
+        if places.step != 1:
+            return frozen(map(self.__getitem__, places))
+        first, skipped = divmod(places.start, CHUNK)
+        chunks = self._chunks[first : places.stop // CHUNK + 1]
+        if skipped or len(places) <= SHORT:
+            return frozen(islice(chain.from_iterable(chunks), skipped, skipped + len(places)))
+        full, rest = divmod(len(places), CHUNK)
+        return Chunks(chunks[:full], chunks[full][:rest] if rest else ())
+
+    def followed_by(self, items: Iterable[T]) -> Chunks[T]:
+        """These items and then others."""
+        return Chunks(self._chunks[:-1], chain(self._chunks[-1], items))
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Chunks) and self._count == other._count and self._difference(other._chunks) is None
+
+    def __lt__(self, other: Sequence[T]) -> bool:
+        """As tuples compare. The other sequence may be one."""
+        theirs = other._chunks if isinstance(other, Chunks) else _cut(other)
+        found = self._difference(theirs)
+        return len(self) < len(other) if found is None else found[0] < found[1]
+
+    def _difference(self, theirs: Iterable[tuple[T, ...]]) -> tuple[tuple[Any, ...], tuple[Any, ...]] | None:
+        """The first chunks that differ."""
+        pairs = zip(_breathing(self._chunks), theirs, strict=False)
+        return next(((mine, other) for mine, other in pairs if mine is not other and mine != other), None)
+
+    def __hash__(self) -> int:
+        if self._hash is None:
+            self._hash = hash(tuple(map(hash, _breathing(self._chunks))))
+        return self._hash
+
+    def __repr__(self) -> str:
+        return repr(tuple(self))
+
+
+def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
+    for chunk in chunks:
+        yield chunk
+        breathe()
+
+
+def _cut(items: Sequence[T]) -> Iterator[tuple[T, ...]]:
+    return (tuple(items[at : at + CHUNK]) for at in range(0, len(items), CHUNK))
+
+
+def _of_chunks(chunks: list[tuple[T, ...]]) -> Chunks[T]:
+    return Chunks(chunks, ())
+
+
+def frozen(items: Iterable[T]) -> Sequence[T]:
+    """`tuple(items)`."""
+    if (type(items) is tuple and len(items) <= SHORT) or type(items) is Chunks:
+        return items
+    left = iter(items)
+    first = tuple(islice(left, SHORT + 1))
+    return first if len(first) <= SHORT else Chunks([], chain(first, left))
+
+
+def in_a_row(first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
+    """The sum of tuples."""
+    return first.followed_by(chain(*others)) if isinstance(first, Chunks) else frozen(chain(first, *others))
+
+
+def repeated(item: T, count: int) -> Sequence[T]:
+    """`(item,) * count`."""
+    if count <= SHORT:
+        return (item,) * count
+    return Chunks([(item,) * CHUNK] * (count // CHUNK), repeat(item, count % CHUNK))
