@@ -122,6 +122,25 @@ async def test_a_long_pipeline_gives_others_their_turns(
         monkeypatch.undo()
 
 
+@pytest.mark.interpreted
+@given_by(with_node)
+async def test_a_cancellation_between_the_statements_of_a_pipeline_ends_it(
+    node: Node, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(conversation, "TURN_NS", 1)
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE t (id int PRIMARY KEY)"))
+        await client.ask(parse("INSERT INTO t VALUES ($1)", "add") + SYNC)
+        (connection,) = node.server.connections
+        client.send(*[bind("", "add", [b"%d" % number]) + execute() for number in range(1000)], SYNC)
+        session = connection.conversation.session
+        await until(lambda: session.open_transaction is not None and len(session.open_transaction.writes.values) > 9)
+        assert not connection.conversation.running
+        connection.sessions.interrupt_session(session, False)
+        assert (await client.until(b"Z"))[-2:] == ["ERROR 57014 canceling statement due to user request", "Z I"]
+        assert "D 0" in await client.ask(query("SELECT count(*) FROM t"))
+
+
 @given_by(with_node)
 async def test_a_large_message_keeps_its_place(node: Node) -> None:
     """A thread puts it together; what comes meanwhile waits behind it."""

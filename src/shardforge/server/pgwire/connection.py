@@ -444,7 +444,10 @@ class Connection(asyncio.Protocol):
         if self.conversation.running and not self._flow.parked:
             self.cancel_reason = reason
             self._flow.cancel()
-        elif everywhere:
+            return
+        if self.conversation.pauses:
+            self.conversation.cancelled = reason
+        if everywhere:
             self.conversation.cancel_at_other_node()
 
     def settle(self) -> None:

@@ -80,6 +80,10 @@ class Conversation:
         self._delivery = Delivery(connection, self.session, self.output)
         self._skipping = False
         self.running = False
+        self.pauses = False
+        """Whether others have their turn between two messages that the client has sent together."""
+        self.cancelled: QueryError | None = None
+        """What has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
         self._kind = "other"
@@ -112,6 +116,7 @@ class Conversation:
             self._listening = True
             kind, body = await next_message()
             self._listening = False
+            self.pauses = True
             try:
                 if not output.writable:
                     await output.drained()
@@ -122,6 +127,9 @@ class Conversation:
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it
                 raise
+            self.pauses = False
+            if kind == SYNC:
+                self.cancelled = None
             if self._skipping and kind not in (SYNC, TERMINATE):
                 if kind in (QUERY, FUNCTION_CALL):
                     self._ignored()
@@ -202,6 +210,7 @@ class Conversation:
     def idle(self) -> None:
         """Nothing more to read now: write, and start the idle clocks; a COPY that waits for rows is not idle."""
         self.output.send_due()
+        self.cancelled = None
         if not self._listening:
             return
         settings = self.session.settings
@@ -301,6 +310,9 @@ class Conversation:
         return False
 
     async def _answer_whole(self, kind: int, body: bytes) -> None:
+        if self.cancelled is not None and kind in (EXECUTE, QUERY):
+            reason, self.cancelled = self.cancelled, None
+            raise reason
         encoding = self.session.settings.client_encoding
         if encoding != UTF8:
             body = from_client(kind, body, encoding)
