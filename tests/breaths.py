@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 from shardforge import turns
 
 T = TypeVar("T")
+_SOURCE = str(Path(turns.__file__).parent)
 
 
 class Counting(turns.Pacer):
@@ -22,3 +27,54 @@ class Counting(turns.Pacer):
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         self.threads += 1
         return function(*args)
+
+
+class _Lines(turns.Pacer):
+    """Counts how often each line of Python runs between two breaths, or two turns of the event loop."""
+
+    def __init__(self) -> None:
+        self._turn: Counter[Any] = Counter()
+        self.most: Counter[Any] = Counter()
+
+    def breathe(self) -> None:
+        turn, self._turn = self._turn, Counter()
+        for line, count in turn.items():
+            if count > self.most[line]:
+                self.most[line] = count
+
+    def due(self) -> bool:
+        self.breathe()
+        return False
+
+    def on_thread(self, function: Callable[..., T], *args: Any) -> T:
+        sys.settrace(None)
+        try:
+            return function(*args)
+        finally:
+            sys.settrace(self.calls)
+            self.breathe()
+
+    def calls(self, frame: Any, event: str, arg: Any) -> Any:
+        return None if frame.f_code.co_filename in (__file__, turns.__file__) else self._runs
+
+    def _runs(self, frame: Any, event: str, arg: Any) -> None:
+        if event == "line":
+            self._turn[frame.f_code.co_filename, frame.f_lineno] += 1
+
+
+async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
+    """The lines that the work runs once, twice or more often for each of its rows, all in one turn."""
+    lines, before = _Lines(), sys.gettrace()
+    turns.use(lines)
+    sys.settrace(lines.calls)
+    try:
+        working = asyncio.ensure_future(work)
+        while not working.done():
+            await asyncio.sleep(0)
+            lines.breathe()
+        working.result()
+    finally:
+        sys.settrace(before)
+        turns.use(turns.Pacer())
+    found = [place for place, count in lines.most.items() if count >= rows and count % rows < 16]
+    return [f"{Path(file).parent.name}/{Path(file).name}:{line}" for file, line in found if file.startswith(_SOURCE)]

@@ -10,12 +10,13 @@ The number of items alone decides which it is. So equal sequences are of one cla
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
+from heapq import merge
 from itertools import chain, islice, repeat
 from typing import Any, Final, TypeVar, overload
 
-from shardforge.turns import breathe, bury, hide
+from shardforge.turns import breathe, bury, each, hide
 
 T = TypeVar("T")
 
@@ -65,9 +66,10 @@ class Chunks(Sequence[T]):
     @overload
     def __getitem__(self, at: slice) -> Sequence[T]: ...
     def __getitem__(self, at: int | slice) -> T | Sequence[T]:
+        if not isinstance(at, slice):
+            number, place = divmod(range(self._count)[at] if at < 0 else at, CHUNK)
+            return self._chunks[number][place]
         places = range(self._count)[at]
-        if isinstance(places, int):
-            return self._chunks[places // CHUNK][places % CHUNK]
         if places.step != 1:
             return frozen(map(self.__getitem__, places))
         first, skipped = divmod(places.start, CHUNK)
@@ -104,6 +106,15 @@ class Chunks(Sequence[T]):
         return repr(tuple(self))
 
 
+class Pile(list[T]):
+    """A list that may get very long. However its use ends, its items are freed little by little."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        bury(self)
+
+
 def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
     for chunk in chunks:
         yield chunk
@@ -137,3 +148,17 @@ def repeated(item: T, count: int) -> Sequence[T]:
     if count <= SHORT:
         return (item,) * count
     return Chunks([(item,) * CHUNK] * (count // CHUNK), repeat(item, count % CHUNK))
+
+
+def in_order(
+    items: Collection[Any], key: Callable[[Any], Any] | None = None, descending: bool = False
+) -> Iterable[Any]:
+    """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
+    if len(items) <= SHORT:
+        return sorted(items, key=key, reverse=descending)
+    left = iter(items)
+    runs = []
+    while run := sorted(islice(left, SHORT), key=key, reverse=descending):
+        runs.append(each(Pile(run)))
+        breathe()
+    return merge(*runs, key=key, reverse=descending)

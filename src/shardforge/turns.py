@@ -17,8 +17,8 @@ from __future__ import annotations
 
 import ctypes
 import gc
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -139,24 +139,29 @@ def waits(awaited: Any) -> bool:
     return _pacer.waits(awaited)
 
 
-def each(rows: Sequence[T]) -> Iterable[T]:
+def each(rows: Collection[T]) -> Iterable[T]:
     """The rows, with a breath now and then, for what takes them one by one: `tuple(each(rows))`."""
-    return rows if len(rows) <= ROWS else _Sized(len(rows), lambda: _parts(rows))
+    return rows if len(rows) <= ROWS else _Breathing(rows)
 
 
-class _Sized:
+class _Breathing:
     """Has a length, so that a tuple gets its size at once. One that grows is young again and again, and the garbage
     collector looks through all of it each time."""
 
-    def __init__(self, count: int, portions: Callable[[], Iterable[Iterable[Any]]]) -> None:
-        self._count = count
-        self._portions = portions
+    def __init__(self, rows: Collection[Any]) -> None:
+        self._rows = rows
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._rows)
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._portions())
+        return chain.from_iterable(_portions(iter(self._rows)))
+
+
+def _portions(rows: Iterator[T]) -> Iterator[list[T]]:
+    while some := list(islice(rows, ROWS)):
+        yield some
+        _pacer.breathe()
 
 
 def hide(values: Sequence[Any]) -> None:

@@ -280,7 +280,11 @@ def readers_ignore_marks(monkeypatch):
 
 def spans_are_not_checked(monkeypatch):
     """R3."""
-    monkeypatch.setattr(Participant, "span_changed", lambda *_: False)
+
+    async def unchanged(*_):
+        return False
+
+    monkeypatch.setattr(Participant, "span_changed", unchanged)
 
 
 def absent_rows_are_not_checked(monkeypatch):

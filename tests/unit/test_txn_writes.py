@@ -64,6 +64,19 @@ def test_what_is_too_much_is_refused_and_given_back() -> None:
     assert memory.used == 0
 
 
+def test_what_is_undone_is_given_back() -> None:
+    memory = WriteMemory(4 * GRANT_BYTES)
+    writes = WriteBuffer(memory)
+    writes.set(b"a", b"kept")
+    position = writes.position()
+    for _ in range(10):
+        writes.set(b"a", bytes(GRANT_BYTES))
+        writes.set(b"b", bytes(GRANT_BYTES))
+        writes.undo_to(position)
+        assert memory.used == 0
+    assert writes.values == {b"a": b"kept"}
+
+
 def test_large_values_count_whole_and_what_is_written_again_counts_once() -> None:
     memory = WriteMemory(64 * GRANT_BYTES)
     buffer = WriteBuffer(memory)

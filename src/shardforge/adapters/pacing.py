@@ -8,6 +8,7 @@ which it stops, so what does not call `breathe` is never interrupted.
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable, Coroutine, Iterator
 from math import inf
 from threading import get_ident
@@ -27,6 +28,12 @@ LOOP_TURNS: Final = 12
 """Turns of the event loop that the others have after it, at most. A commit is a chain of short ones."""
 BURIED_AT_ONCE: Final = 10_000
 """Rows whose end takes about a millisecond."""
+YOUNG_TURNS: Final = 8
+"""After so many turns of long work the garbage collector looks at the young objects.
+
+By itself it counts objects, not their sizes. So a list that long work fills with a million old rows would still be
+young when it is full, and a look through it takes 30 ms.
+"""
 IDLE_MAX: Final = 64
 """Stacks that are kept for the next step."""
 _BREATHES: Final = object()
@@ -35,7 +42,7 @@ _BREATHES: Final = object()
 class _Paced(Coroutine[Any, Any, Any]):
     """A coroutine whose steps may stop amid synchronous work."""
 
-    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped")
+    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped", "_turns")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], pacer: ClockPacer) -> None:
         self._coroutine = coroutine
@@ -45,6 +52,8 @@ class _Paced(Coroutine[Any, Any, Any]):
         self._rests = 0
         """Turns of the loop that it still leaves to the others, unless `_rests_until` comes first."""
         self._rests_until = 0.0
+        self._turns = 0
+        """Those that it has used up."""
 
     def __await__(self) -> _Paced:  # type: ignore[override]  # the same protocol without a generator's frame
         return self
@@ -90,6 +99,9 @@ class _Paced(Coroutine[Any, Any, Any]):
         self._rests = 0
         if result is None and (now := perf_counter()) > pacer.ends:
             self._rests, self._rests_until = LOOP_TURNS - 1, now + TURN_SECONDS
+            self._turns += 1
+            if self._turns % YOUNG_TURNS == 0:
+                gc.collect(1)
         if raised is _BREATHES:
             self._stopped = stack
             return result
@@ -197,7 +209,7 @@ class ClockPacer(turns.Pacer):
     def bury(self, rows: list[Any], weight: int) -> None:
         """See `turns.bury`."""
         if len(rows) * weight > BURIED_AT_ONCE and get_ident() == self._loop_thread:
-            self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight))
+            self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight or 1))
 
     def bury_tree(self, tree: Any) -> None:
         """See `turns.bury_tree`."""
@@ -232,6 +244,7 @@ class ClockPacer(turns.Pacer):
 
 
 def _freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
+    turns.hide(rows)  # one that is buried by its own finalizer is young again
     while rows:
         del rows[-at_once:]
         yield

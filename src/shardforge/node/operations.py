@@ -26,6 +26,7 @@ from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.sql.session import lock_view, shard_view
 from shardforge.storage.layout import NodeIdentity
+from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
     from shardforge.config import Config
@@ -146,7 +147,7 @@ class Operations:
         instance = self._instance()
         if instance is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
-        return json.dumps(lock_view.document(instance)).encode()
+        return json.dumps(await in_turns(lock_view.document, instance)).encode()
 
     async def _on_leave(self, node: NodeId) -> None:
         await self._require().drain(node)

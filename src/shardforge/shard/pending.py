@@ -46,7 +46,8 @@ class PendingCommit:
         "values",
     )
 
-    def __init__(self, txn: TxnId, floor: Timestamp, keys: Sequence[bytes]) -> None:
+    def __init__(self, txn: TxnId, floor: Timestamp, keys: Sequence[bytes], ordered: list[bytes] | None = None) -> None:
+        """`ordered`: the keys in order, if the caller has sorted them."""
         self.txn = txn
         self.floor = floor
         self.keys = keys
@@ -69,7 +70,7 @@ class PendingCommit:
         """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
         self.places: Collection[bytes] = ()
         """What its keys begin with, where they are so many that nobody should sort them."""
-        self._sorted: list[bytes] | None = None
+        self._sorted = ordered
         self._waiters: list[Callable[[], None]] = []
 
     def hides_from(self, timestamp: Timestamp) -> bool:

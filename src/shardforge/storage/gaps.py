@@ -41,7 +41,10 @@ class Gaps:
     def scan(
         self, reader: Reader, start: bytes, end: bytes, timestamp: int, *, reverse: bool
     ) -> Iterator[tuple[bytes, int, bytes]]:
-        """What `mvcc.scan` gives of the shard's engine, or of a snapshot taken since `timestamp` was given."""
+        """What `mvcc.scan` gives of the shard's engine, or of a snapshot taken since `timestamp` was given.
+
+        Others may run while it passes many versions.
+        """
         low, high = start, end
         gap = self._found.get((end if reverse else start, reverse)) if self._found else None
         if gap is not None and timestamp >= gap.timestamp:
@@ -56,7 +59,7 @@ class Gaps:
             else:
                 self._note(Gap(start, first or end, timestamp), reverse=False)
 
-        return mvcc.scan(reader, low, high, timestamp, reverse=reverse, passed=passed)
+        return mvcc.scan(reader, low, high, timestamp, reverse=reverse, passed=passed, in_turns=True)
 
     def _note(self, gap: Gap, *, reverse: bool) -> None:
         """Remember a gap that was just found, unless it may have rows that the reader did not see."""

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
@@ -48,6 +49,8 @@ _PAIRS_PER_KEY: Final = 4
 PORTION_BYTES: Final = 1 << 20
 """So much of a scan is read before others have their turns: a row that is larger comes alone."""
 
+LOOKED_AT_ONCE: Final = 1024
+"""Versions that a scan passes before others run."""
 PASSED_MIN: Final = 50
 """A scan that looked at fewer versions before its first row was quick enough."""
 
@@ -302,14 +305,16 @@ def scan(
     *,
     reverse: bool = False,
     passed: Callable[[bytes | None], None] | None = None,
+    in_turns: bool = False,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     """(key, version timestamp, value) of each key that a reader at `timestamp` sees, in key order.
 
     `passed` is told when many versions came first: of the first key that this or a later reader sees, or None.
+    `in_turns`: others may run while it passes many versions, as those of deleted rows.
     """
     if reverse:
-        return _scan_backwards(reader, start, end, timestamp, passed)
-    return _scan_forwards(reader, start, end, timestamp, passed)
+        return _scan_backwards(reader, start, end, timestamp, passed, in_turns)
+    return _scan_forwards(reader, start, end, timestamp, passed, in_turns)
 
 
 def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
@@ -327,7 +332,12 @@ def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
 
 
 def _scan_forwards(
-    reader: Reader, start: bytes, end: bytes, timestamp: int, passed: Callable[[bytes | None], None] | None
+    reader: Reader,
+    start: bytes,
+    end: bytes,
+    timestamp: int,
+    passed: Callable[[bytes | None], None] | None,
+    in_turns: bool,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     seen = _pack_u64(_TOP - (timestamp << 1 | 1))
     unpack = _unpack_u64
@@ -335,6 +345,8 @@ def _scan_forwards(
     looked = 0
     for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
         looked += 1
+        if in_turns and not looked % LOOKED_AT_ONCE:
+            breathe()
         key = engine_key[1:-8]
         if key == done:
             continue
@@ -360,13 +372,20 @@ def _scan_forwards(
 
 
 def _scan_backwards(
-    reader: Reader, start: bytes, end: bytes, timestamp: int, passed: Callable[[bytes | None], None] | None
+    reader: Reader,
+    start: bytes,
+    end: bytes,
+    timestamp: int,
+    passed: Callable[[bytes | None], None] | None,
+    in_turns: bool,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     seen = _pack_u64(_TOP - (timestamp << 1 | 1))
     current, suffix, row = b"", b"", b""  # the newest visible version of the key at hand
     looked = 0
     for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=True):
         looked += 1
+        if in_turns and not looked % LOOKED_AT_ONCE:
+            breathe()
         key = engine_key[1:-8]
         if key != current:
             if suffix and suffix[-1] & 1:
@@ -407,10 +426,21 @@ def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tup
 
 def versions_in(reader: Reader, start: bytes, end: bytes, after: int, until: int) -> Iterator[Version]:
     """Versions of the span with after < timestamp <= until, tombstones included (rule R3)."""
-    for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
-        packed = _TOP - _unpack_u64(engine_key[-8:])[0]
-        if after < packed >> 1 <= until and start <= engine_key[1:-8] < end:
-            yield Version(engine_key[1:-8], packed >> 1, None if packed & 1 else value)
+    return chain.from_iterable(version_portions(reader, start, end, after, until))
+
+
+def version_portions(reader: Reader, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[Version]]:
+    """The same in portions, each of which has taken a millisecond or two to find. A portion may be empty."""
+    pairs = _suffixed_pairs(reader, b"v", start, end, reverse=False)
+    more = True
+    while more:
+        some, more = portion(pairs, LOOKED_AT_ONCE)
+        found: list[Version] = []
+        for engine_key, value in some:
+            packed = _TOP - _unpack_u64(engine_key[-8:])[0]
+            if after < packed >> 1 <= until and start <= engine_key[1:-8] < end:
+                found.append(Version(engine_key[1:-8], packed >> 1, None if packed & 1 else value))
+        yield found
 
 
 def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Intent]:

@@ -24,24 +24,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from shardforge.chunks import Pile, in_order
 from shardforge.errors import ConsensusError, TransactionError, serialization_failure
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.weights import COMMAND_BYTES_MAX, chunks, fits_one_command, largest_value
 from shardforge.storage.damage import DamageError
+from shardforge.turns import each, in_turns
 from shardforge.txn.loaded import link, reserve, stage
 from shardforge.txn.participant import PLACE_BYTES, Participant
-from shardforge.txn.reads import ReadSet
 from shardforge.txn.resolution import Resolution, unresolved_gone
 from shardforge.txn.rows import HeldLock
 from shardforge.txn.streamed import PIECES_UNDER_WAY, Streamed
 from shardforge.txn.transaction import Transaction
+from shardforge.txn.validation import validate_reads
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -153,7 +154,7 @@ class CommitProcess:
                 self._split(self._transaction.writes.values.items())
                 self._choose_anchor()
                 for part in self._parts:
-                    commit = self._open_commit(part)
+                    commit = self._open_commit(part, [key for key, _ in part.writes], None)
                     self._extend_commit(part, commit.keys)
                 for part in self._prepared_parts:
                     part.cut(part.writes)
@@ -198,8 +199,10 @@ class CommitProcess:
             await self._split_streamed(self._transaction.streamed)
         self._choose_anchor()
         for part in self._parts:
-            await unresolved_gone(part.participant, [key for key, _ in part.writes])
-            keys = self._open_commit(part).keys
+            written = await in_turns(_keys_of, part.writes)
+            ordered = None if part.loaded else await in_turns(_sorted, written, part.streamed)
+            await unresolved_gone(part.participant, written)
+            keys = self._open_commit(part, written, ordered).keys
             for start in range(0, len(keys), STEP):
                 self._extend_commit(part, keys[start : start + STEP])
                 await asyncio.sleep(0)
@@ -264,16 +267,16 @@ class CommitProcess:
         first = self._parts[0].writes
         self._anchor, self._fits_record = first[0][0], fits_one_command(first)
 
-    def _open_commit(self, part: _Part) -> PendingCommit:
+    def _open_commit(self, part: _Part, keys: list[bytes], ordered: list[bytes] | None) -> PendingCommit:
+        """`keys`: of its writes. `ordered`: all its keys in order, where the first scan must not sort so many."""
         if not part.term:
             raise ConsensusError(f"shard {part.participant.replica.id} has no leader")
         transaction = self._transaction
-        keys = [key for key, _ in part.writes]
         if part.streamed or part.loaded:
             if transaction.id in part.participant.pending.commits:  # a leader was lost and came back
                 raise serialization_failure()
             keys += part.streamed
-        part.commit = commit = PendingCommit(transaction.id, transaction.floor, keys)
+        part.commit = commit = PendingCommit(transaction.id, transaction.floor, keys, ordered)
         if part.loaded:
             commit.places = part.places.union([key[:PLACE_BYTES] for key in keys])
             commit.keys = keys + part.loaded
@@ -310,33 +313,11 @@ class CommitProcess:
         transaction = self._transaction
         await self._validate_locks()
         if transaction.reads is not None and transaction.snapshot:
-            far = self._validate_reads(transaction.reads)
-            if any([await check() for check in far]):
-                raise _dependency_failure()
+            router = self._coordinator.router
+            await validate_reads(router, transaction.reads, transaction.id, transaction.snapshot, self._timestamp)
         for part in self._parts:
             if part.participant.term != part.term:
                 raise serialization_failure()
-
-    def _validate_reads(self, reads: ReadSet) -> list[Callable[[], Awaitable[bool]]]:
-        """Rule R3 for what is led here; what finds out, when awaited, whether the rest has changed."""
-        transaction, router = self._transaction, self._coordinator.router
-        far: list[Callable[[], Awaitable[bool]]] = []
-        txn, since, until = transaction.id, transaction.snapshot, self._timestamp
-        # A shard that is not led here has lost its pending commits, and may have entries that are not applied yet (rule
-        # R6).
-        for key in reads.keys:
-            participant = router.shard_of(key)
-            if participant.remote is not None and participant.term:
-                far.append(partial(participant.key_changed_remotely, key, txn, since, until))
-            elif not participant.term or participant.key_changed(key, txn, since, until):
-                raise _dependency_failure()
-        for start, end in reads.spans:
-            for participant, low, high in router.shards_of(start, end):
-                if participant.remote is not None and participant.term:
-                    far.append(partial(participant.span_changed_remotely, low, high, txn, since, until))
-                elif not participant.term or participant.span_changed(low, high, txn, since, until):
-                    raise _dependency_failure()
-        return far
 
     async def _validate_locks(self) -> None:
         """Rule R4, and R3 for rows locked but not written.
@@ -350,7 +331,7 @@ class CommitProcess:
         locks = iter(transaction.locks.items())
         while portion := list(islice(locks, STEP)):
             broken += [(key, held) for key, held in portion if held.term != held.participant.term]
-            if self._large:
+            if self._large or len(portion) == STEP:
                 await asyncio.sleep(0)
         for key, held in broken:
             participant = self._coordinator.router.shard_of(key)
@@ -583,13 +564,13 @@ class CommitProcess:
             transaction.on_end(committed)
 
 
+def _keys_of(writes: Sequence[KeyValue]) -> list[bytes]:
+    return Pile([key for key, _ in each(writes)])
+
+
+def _sorted(written: list[bytes], streamed: list[bytes]) -> list[bytes]:
+    return Pile(in_order(written + streamed))
+
+
 def _ignore(_: Outcome) -> None:
     """A lost Forget is found again by the next leader's sweep."""
-
-
-def _dependency_failure() -> TransactionError:
-    return TransactionError(
-        "could not serialize access due to read/write dependencies among transactions",
-        "40001",
-        hint="The transaction might succeed if retried.",
-    )

@@ -20,6 +20,7 @@ from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
 from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.fences import Fences
@@ -27,7 +28,7 @@ from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
 from shardforge.txn.reads import read_settled, wait_for
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.rows import Isolation, Locked, WaitPolicy
+from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.streamed import Streamed
 from shardforge.txn.transaction import LOCKS_A_TURN, Transaction
@@ -241,7 +242,7 @@ class Coordinator:
         try:
             found = participant.open_scan(start, end, self.oracle.last, reverse=reverse)
             return [(key, value) for key, _, value in islice(found, limit)]
-        except DamageError:
+        except (DamageError, EngineClosedError):
             return None
 
     async def fetch(self, keys: Iterable[bytes]) -> None:
@@ -290,7 +291,9 @@ class Coordinator:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run what ends a commit in the background."""
-        task = asyncio.create_task(work)
+        self._keep(asyncio.create_task(work))
+
+    def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -342,7 +345,11 @@ class Coordinator:
             self.snapshots.unpin(transaction.snapshot)
             transaction.snapshot = Timestamp(0)
         locks = transaction.locks
-        if locks:
+        if len(locks) > LOCKS_A_TURN:
+            transaction.locks = {}
+            transaction.unlocking = asyncio.create_task(_released(locks, transaction.id))
+            self._keep(transaction.unlocking)
+        elif locks:
             txn = transaction.id
             transaction.locks = {}
             for key, held in locks.items():
@@ -371,7 +378,13 @@ class Coordinator:
     async def _unlock(self, transaction: Transaction) -> None:
         """Release its locks, letting others run."""
         locks, transaction.locks = transaction.locks, {}
-        for number, (key, held) in enumerate(locks.items()):
-            held.participant.locks.release(key, transaction.id)
-            if number % LOCKS_A_TURN == 0:
-                await asyncio.sleep(0)
+        await _released(locks, transaction.id)
+
+
+async def _released(locks: dict[bytes, HeldLock], txn: TxnId) -> None:
+    """Release locks, letting others run. Each is forgotten at once, because freeing millions takes long too."""
+    while locks:
+        key, held = locks.popitem()
+        held.participant.locks.release(key, txn)
+        if len(locks) % LOCKS_A_TURN == 0:
+            await asyncio.sleep(0)

@@ -22,6 +22,7 @@ from shardforge.ids import Timestamp
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Outline
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import moved, read_settled
@@ -211,8 +212,12 @@ async def versions(
 ) -> AsyncIterator[tuple[bytes, Timestamp]]:
     """(key, timestamp) of versions of a shard's keys, wherever it is led."""
     if participant.remote is None:
-        for version in mvcc.versions_in(participant.replica.engine, start, end, since, until):
-            yield version.key, Timestamp(version.timestamp)
+        portions = mvcc.version_portions(Outline(participant.replica.engine), start, end, since, until)
+        for number, found in enumerate(portions):
+            for version in found:
+                yield version.key, Timestamp(version.timestamp)
+            if number:
+                await asyncio.sleep(0)
         return
     while start:
         page = await participant.remote.versions_in(start, end, since, until)

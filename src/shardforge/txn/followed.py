@@ -179,7 +179,7 @@ class FollowedShard(Participant):
         """(key, timestamp, value) in key order, of the state at this call. `in_turns`: as a participant's."""
         engine = self.engine_at(timestamp)
         reader = InTurns(engine) if in_turns else engine
-        return self.whole(mvcc.scan(reader, start, end, timestamp, reverse=reverse))
+        return self.whole(mvcc.scan(reader, start, end, timestamp, reverse=reverse, in_turns=in_turns))
 
     def view(self) -> Snapshot:
         """The engine's state now, for `scan_view`."""
@@ -192,7 +192,7 @@ class FollowedShard(Participant):
         assert isinstance(view, KeptView), "made by `view`"
         if timestamp < view.kept_from:
             raise too_old()
-        return self.whole(mvcc.scan(view, start, end, timestamp, reverse=reverse))
+        return self.whole(mvcc.scan(view, start, end, timestamp, reverse=reverse, in_turns=True))
 
     def open_keys(self, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
         """The engine's keys of a span of versions, of the state at this call."""

@@ -19,6 +19,7 @@ import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from shardforge.ids import TxnId
+from shardforge.turns import each
 
 
 class LockStrength(enum.IntEnum):
@@ -183,15 +184,14 @@ class LockTable:
         return tuple(row.holders.items()) if isinstance(row, _Row) else (row,)
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
-        """(key, transaction, strength, granted) of every lock and waiter."""
-        for key, row in self._rows.items():
-            if not isinstance(row, _Row):
+        """(key, transaction, strength, granted) of every lock and waiter. Others run meanwhile, where they are many."""
+        for key in each(list(self._rows)):
+            row = self._rows.get(key)
+            if isinstance(row, _Row):
+                found = [(key, txn, strength, True) for txn, strength in row.holders.items()]
+                yield from found + [(key, waiter.txn, waiter.strength, False) for waiter in row.queue]
+            elif row is not None:
                 yield key, row[0], row[1], True
-                continue
-            for txn, strength in row.holders.items():
-                yield key, txn, strength, True
-            for waiter in row.queue:
-                yield key, waiter.txn, waiter.strength, False
 
     def blockers(self, waiter: Waiter) -> Iterator[TxnId]:
         """Those the waiter waits for: conflicting holders, and conflicting waiters before it."""

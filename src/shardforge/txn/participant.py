@@ -483,28 +483,25 @@ class Participant:
             for commit in self.pending.commits.values()
         )
 
-    def span_changed(self, start: bytes, end: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
-        """As `key_changed` for every key of [start, end), absent ones included."""
-        if self.span_committing(start, end, txn, since, until):
-            return True
-        assert self._outline is not None, "asked of a shard that is led here"
-        return any(True for _ in mvcc.versions_in(self._outline, start, end, since, until))
-
     async def key_changed_remotely(self, key: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
         """As `key_changed`, wherever the shard is led: pending commits set while it waits have later timestamps."""
         if self.key_committing(key, txn, since, until):
             return True
         return since < await self._changed_at_of(key)
 
-    async def span_changed_remotely(
-        self, start: bytes, end: bytes, txn: TxnId, since: Timestamp, until: Timestamp
-    ) -> bool:
-        """As `span_changed`, wherever the shard is led."""
+    async def span_changed(self, start: bytes, end: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
+        """The same for every key of [start, end), absent ones included."""
         if self.span_committing(start, end, txn, since, until):
             return True
-        if self.remote is None:
-            return self.span_changed(start, end, txn, since, until)
-        return bool((await self.remote.versions_in(start, end, since, until, 1)).found)
+        if self.remote is not None:
+            return bool((await self.remote.versions_in(start, end, since, until, 1)).found)
+        assert self._outline is not None, "it is led here"
+        for number, found in enumerate(mvcc.version_portions(self._outline, start, end, since, until)):
+            if found:
+                return True
+            if number:
+                await asyncio.sleep(0)
+        return False
 
     async def version_unchanged(self, key: bytes, version: Timestamp, txn: TxnId) -> bool:
         """Whether the key's newest version is still the one named (rule R4)."""

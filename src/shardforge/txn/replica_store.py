@@ -33,12 +33,12 @@ class ReplicaTransaction(Transaction):
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
         """So many of the rows of a span that it sees; None where its transaction has written any of them."""
-        if self.writes.values and self.writes.in_span(start, end):
+        if self.writes.touches(start, end):
             return None
         shard, _, high = self._coordinator.router.part(start, end)
         if high < end:
             return None
-        found = shard.open_scan(start, end, self.snapshot, reverse=reverse)
+        found = shard.open_scan(start, end, self.snapshot, reverse=reverse, in_turns=True)
         return [(key, value) for key, _, value in islice(found, limit)]
 
 

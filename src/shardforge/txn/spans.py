@@ -8,14 +8,18 @@ reads. Spans of one shard that is led by another node are asked for together, a 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
+from shardforge.chunks import frozen
 from shardforge.ids import Timestamp
+from shardforge.shard.command import KeyValue
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -25,6 +29,7 @@ from shardforge.txn.participant import Participant
 from shardforge.txn.reads import (
     CHUNK_MAX,
     CHUNK_MIN,
+    INTENTS_MAX,
     ROWS_BEFORE_YIELD,
     Chunk,
     moved,
@@ -68,6 +73,7 @@ async def scan_spans(
                     yield chunk
                 continue
             start, end = left.popleft()
+            written = transaction.writes.touches(start, end)  # it may breathe, so it comes before any look at shards
             parts = coordinator.router.shards_of(start, end)
             participant = parts[0][0]
             simple = len(parts) == 1 and transaction.reads is None and transaction.streamed is None
@@ -77,7 +83,7 @@ async def scan_spans(
             if simple and view is None and participant.local and participant.term and not participant.pending.commits:
                 # Whatever is marked later draws a timestamp above this reader's.
                 view = views[place] = participant.view()
-            if view is None or not simple or transaction.writes.in_span(start, end):
+            if view is None or not simple or written:
                 chunks = transaction.scan(start, end, reverse=reverse, remote_filter=remote_filter)
                 sifted = None if participant.remote is None else remote_filter
                 enough = CHUNK_MAX if sifted is None else sifted.first_page(CHUNK_MAX)
@@ -133,6 +139,7 @@ async def count_spans(
     coordinator.snapshots.pin(timestamp)
     try:
         for start, end in spans:
+            written = transaction.writes.touches(start, end)
             parts = coordinator.router.shards_of(start, end)
             participant, alone = parts[0][0], transaction.reads is None and transaction.streamed is None
             if (
@@ -141,7 +148,7 @@ async def count_spans(
                 and participant.local
                 and participant.term
                 and not participant.pending.commits
-                and not transaction.writes.in_span(start, end)
+                and not written
             ):
                 with suppress(DamageError):  # `scan` knows what to do
                     yield await _count_keys(participant, start, end, timestamp)
@@ -173,12 +180,12 @@ def far_run(
     found: Participant | None = None
     count = 0
     for start, end in spans:
+        if transaction.writes.touches(start, end):  # only the first call may breathe
+            break
         participant, _, high = coordinator.router.part(start, end)
         if participant.remote is None or not participant.term or participant.pending.commits:
             break
         if (found is not None and participant is not found) or high < end:
-            break
-        if transaction.writes.in_span(start, end):
             break
         found = participant
         count += 1
@@ -233,7 +240,7 @@ async def scan(
     span = None
     if transaction.reads is not None:
         span = transaction.reads.open_span(start, end, reverse=reverse)
-    own = transaction.writes.in_span(start, end)
+    own = frozen(transaction.writes.in_span(start, end))
     streamed = None if transaction.streamed is None else transaction.id
     router, first, last = coordinator.router, start, end
     left = limit
@@ -243,7 +250,7 @@ async def scan(
         while first < last:
             try:
                 participant, low, high, overlay = await settled_part(
-                    router, first, last, timestamp, reverse=reverse, own=streamed
+                    router, *_with_few(own, first, last, reverse=reverse), timestamp, reverse=reverse, own=streamed
                 )
             except DamageError:  # what is committed there, and not resolved yet, is lost
                 if transaction.passes_gap is None:
@@ -252,7 +259,8 @@ async def scan(
                 transaction.passes_gap(Gap(low, None, None))
             if streamed is not None:
                 transaction.writes.seen_intents(overlay)
-            overlay.update(own if low == start and high == end else {k: v for k, v in own.items() if low <= k < high})
+            if own:
+                overlay.update(own[_place(own, low) : _place(own, high)])
             chunks = scan_span(
                 participant,
                 low,
@@ -303,6 +311,19 @@ async def scan(
                 span[0 if reverse else 1] = low if reverse else high
     finally:
         snapshots.unpin(timestamp)
+
+
+def _place(writes: Sequence[KeyValue], key: bytes) -> int:
+    return bisect_left(writes, key, key=itemgetter(0))
+
+
+def _with_few(writes: Sequence[KeyValue], start: bytes, end: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
+    """The first part of a span (the last one in reverse) with no more writes than one turn can take."""
+    if len(writes) > INTENTS_MAX:
+        first, behind = _place(writes, start), _place(writes, end)
+        if behind - first > INTENTS_MAX:
+            return (writes[behind - INTENTS_MAX][0], end) if reverse else (start, writes[first + INTENTS_MAX][0])
+    return start, end
 
 
 def _rows(participant: Participant, end: bytes, timestamp: Timestamp, start: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -15,12 +15,14 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequ
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
+from shardforge.turns import breathe, each
 from shardforge.txn.loaded import Source
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
@@ -79,6 +81,7 @@ class Transaction:
         "snapshot",
         "streamed",
         "undecided",
+        "unlocking",
         "writes",
     )
 
@@ -106,6 +109,8 @@ class Transaction:
         self.streamed: Streamed | None = None
         """What it wrote before that, once it is large."""
         self.locks: dict[bytes, HeldLock] = {}
+        self.unlocking: asyncio.Task[None] | None = None
+        """What releases its locks after its end, where they are many."""
         self._last: HeldLock | None = None
         self.reads = ReadSet() if isolation is Isolation.SERIALIZABLE and not read_only else None
         self.undecided = False
@@ -235,13 +240,13 @@ class Transaction:
         """The same of so many rows of a span; None also where it has written any of them."""
         if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self._stays:
             return None
-        if self.writes.values and self.writes.in_span(start, end):
+        if self.writes.touches(start, end):
             return None
         return self._coordinator.newest_span_now(start, end, limit, reverse=reverse)
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
-        return [await self.get(key) for key in keys]
+        return [await self.get(key) for key in each(keys)]
 
     def scan(
         self,
@@ -278,7 +283,7 @@ class Transaction:
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
-        result: list[Locked] = []
+        result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
         for start in range(0, len(keys), LOCKS_A_TURN):
             if start:
                 await asyncio.sleep(0)
@@ -536,6 +541,7 @@ class Transaction:
         writes, locks = self._savepoints[savepoint]
         self.writes.undo_to(writes)
         while len(self.lock_log) > locks:
+            breathe()
             key, before = self.lock_log.pop()
             now = self.locks[key]
             if before is None:
@@ -570,9 +576,13 @@ class Transaction:
             await self._coordinator.commit(self)
         else:
             self._coordinator.finish(self)
+        if self.unlocking is not None:  # the session's next transaction must not meet them
+            await asyncio.wait({self.unlocking})
 
     async def rollback(self) -> None:
         """Drop writes and locks. No effect on a transaction that has ended."""
         if self._open:
             self._open = False
             self._coordinator.abandon(self)
+        if self.unlocking is not None and not self.unlocking.done():
+            await asyncio.wait({self.unlocking})

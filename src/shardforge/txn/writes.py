@@ -6,13 +6,14 @@ PURE.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
 
+from shardforge.chunks import Pile, in_order
 from shardforge.errors import QueryError
-from shardforge.turns import parts
+from shardforge.turns import breathe, parts
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
@@ -161,6 +162,9 @@ class WriteBuffer:
         self._largest = 0
         self._kept += len(new) * STREAMED_BYTES + sum(map(len, new))
         self._size = self._kept + sum(WRITE_BYTES + len(key) + len(value or b"") for key, value in self.values.items())
+        self._give_spare()
+
+    def _give_spare(self) -> None:
         spare = self._granted - max(FREE_BYTES, self._size)
         if spare > 0:
             self._memory.give(spare)
@@ -169,42 +173,44 @@ class WriteBuffer:
     def position(self) -> int:
         """A point to come back to; the undo log is kept from the first one on."""
         if self._undo is None:
-            self._undo = []
+            self._undo = Pile()
         return len(self._undo)
 
     def undo_to(self, position: int) -> None:
         """Take back every write made after `position`."""
         undo = self._undo or []
         while len(undo) > position:
+            breathe()
             key, existed, value = undo.pop()
             self.changes += 1
+            self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # as `set` has counted it
             if existed:
                 self.values[key] = value
             else:
                 del self.values[key]
                 if self._ordered is not None:
                     self._ordered.remove(key)
+        self._largest = min(self._largest, self._size)
+        self._give_spare()
 
     def forget_undo(self) -> None:
         """No point to come back to is left."""
         self._undo = None
 
-    def in_span(self, start: bytes, end: bytes) -> Mapping[bytes, bytes | None]:
-        """The writes on keys of [start, end)."""
+    def in_span(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes | None]]:
+        """The writes on keys of [start, end) that the statement sees, in order. None is made until all are read."""
         if not self.values:
-            return {}
+            return
         if self._ordered is None:
-            self._ordered = SortedList(self.values)
-        values, hidden = self.values, self.hidden
-        found = {key: values[key] for key in self._ordered.irange(start, end, (True, False))}
-        if hidden:
-            for key in found.keys() & hidden.keys():
-                existed, value = hidden[key]
-                if existed:
-                    found[key] = value
-                else:
-                    del found[key]
-        return found
+            self._ordered = SortedList(in_order(self.values))
+        for key in self._ordered.irange(start, end, (True, False)):
+            seen, value = self.seen(key)
+            if seen:
+                yield key, value
+
+    def touches(self, start: bytes, end: bytes) -> bool:
+        """Whether there are any."""
+        return bool(self.values) and next(self.in_span(start, end), None) is not None
 
     # ---- what statements see ---------------------------------------------------------------------
 

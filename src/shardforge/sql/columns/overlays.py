@@ -94,7 +94,7 @@ async def overlay_of(
         space = IndexSpace(copy.table, copy.table.indexes[0])
         owns = space.owner()
         for start, end in space.whole():
-            keys.update(key for key in transaction.writes.in_span(start, end) if owns is None or owns(key))
+            keys.update(key for key, _ in transaction.writes.in_span(start, end) if owns is None or owns(key))
     if len(keys) > ROWS_MAX:
         raise NotCopiedError("many rows that the transaction sees otherwise")
     gone, added = [], []

@@ -5,10 +5,11 @@ Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ComputeIndexAttrs), src
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import MutableMapping, Sequence
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.hashtables import roomy
 from shardforge.ids import TableId
 from shardforge.keys import is_shape
 from shardforge.sql.bind.resolution import resolve_operator
@@ -29,7 +30,7 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import families
 from shardforge.storedtypes import range_of, subtype_of
-from shardforge.turns import breathe
+from shardforge.turns import breathe, each
 
 _OF_RANGES: Final = ("=", "&&", "-|-")
 _OF_SHAPES: Final = ("~=", "&&")
@@ -118,14 +119,15 @@ async def _verify(ddl: Ddl, table: Table, index: Index) -> None:
     entries = index_writer(ddl, table, index)
     comparison, guard = Comparison(entries), IndexSpace(table, guard_of(index))
     places, context = equal_places(index), ddl.ctx.execution
-    groups: dict[bytes, list[Sequence[Any]]] = {}
+    groups: MutableMapping[bytes, list[Sequence[Any]]] = {}
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
             values = entries.values(row, context)
             if None not in values and entries.entries(row, context):
                 key = guard.unique_key([values[place] for place in places], entries.shard(row))
                 groups.setdefault(key, []).append(values)
-    for rows in groups.values():
+        groups = roomy(groups)
+    for rows in each(groups.values()):
         for one, other in comparison.candidates(rows):
             breathe()
             if comparison.exclude(one, other, context):

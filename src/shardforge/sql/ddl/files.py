@@ -63,7 +63,7 @@ async def copy_by_files(
     space = IndexSpace(old, old.indexes[0])
     spans = space.whole()
     transaction = ddl.transaction
-    if transaction.streamed is not None or any(transaction.writes.in_span(start, end) for start, end in spans):
+    if transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans):
         return False
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
     for shard in _shards(ddl, spans) or ():

@@ -6,13 +6,14 @@ Source: PostgreSQL 15, src/backend/commands/matview.c.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.hashtables import table_for
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import scan_rows
@@ -26,6 +27,7 @@ from shardforge.sql.ddl.view_query import resolve_query, stored_text
 from shardforge.sql.execute.context import Run, portions
 from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.turns import each
 
 COMPUTED: Final = "computed"
 """Marks a RangeVar that means the rows of a materialized view's query, or its table as the target of a refresh."""
@@ -104,12 +106,14 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     """Delete and insert what makes the difference between the stored rows and these. Raises: 23505."""
     target = Target(ChangePlanner(ddl.catalog).of_table(table))
     writer, numbers = target.writer, ddl.store.sequences
-    wanted = Counter(writer.encode((*row, 0)) for row in rows)
-    gone: list[Changed] = []
+    identities = Pile(writer.encode((*row, 0)) for row in each(rows))
+    wanted, gone = table_for(len(rows)), Pile[Changed]()
+    for identity in each(identities):
+        wanted[identity] = wanted.get(identity, 0) + 1
     async for chunk in scan_rows(ddl, table):
         for key, row in chunk:
             identity = writer.encode((*row[:-1], 0))
-            if wanted[identity]:
+            if wanted.get(identity):
                 wanted[identity] -= 1
             else:
                 gone.append(Changed(key, row, None))
@@ -117,8 +121,14 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     for portion in portions(gone):
         await target.taken([change.key for change in portion], run)
         await target.delete(portion, run)
-    missing_rows = [writer.decode(identity) for identity, count in wanted.items() for _ in range(count)]
+        await run.changed(len(portion))
+    missing_rows = Pile[tuple[object, ...]]()
+    for identity in each(identities):
+        if wanted[identity]:
+            wanted[identity] -= 1
+            missing_rows.append(writer.decode(identity))
     for part in portions(missing_rows):
         made = [(*row[:-1], await numbers.rowid(table.storage_id)) for row in part]
         await target.insert(made, run, numbered=True)
+        await run.changed(len(part))
     await run.finish()

@@ -15,7 +15,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.execute.merge_sort import MergeSort
-from shardforge.sql.execute.ordering import order_of
+from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, values_function
 from shardforge.sql.execute.sorting import order_key
 from shardforge.sql.functions.aggregates import AggregateImplementation, aggregate
@@ -135,12 +135,7 @@ class _Plain:
 def _collection(account: Account | None) -> MergeSort:
     """Collected rows: tuples that begin with what they are sorted by."""
     assert account is not None, "it keeps them somewhere"
-
-    def sort(rows: list[Any]) -> None:
-        order = order_of([key for part in parts(rows) for key, *_ in part])
-        rows[:] = [rows[at] for part in parts(order) for at in part]
-
-    return MergeSort(sort, _KEY, account.file)
+    return MergeSort(sort_by_first, _KEY, account.file)
 
 
 class _Direct:

@@ -7,10 +7,11 @@ for more groups, the rows of new ones wait on disk, divided by their keys, until
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, MutableMapping, Sequence
 from contextlib import ExitStack, aclosing
 from typing import Any, Final
 
+from shardforge.hashtables import roomy
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, accumulator
@@ -20,7 +21,7 @@ from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import project_function
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, each, parts
 
 STATE_BYTES: Final = 200
 
@@ -78,7 +79,7 @@ class _Groups:
         self._run = run
         self._account = account
         self._level = level
-        self._found: dict[Any, tuple[Row, list[Any]]] = {}
+        self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
         """Key -> (the keys' values, a state for each call)."""
         self._later: Parts | None = None
         """Rows of groups that there was no room for."""
@@ -114,6 +115,7 @@ class _Groups:
                 state = states[place] = call.add(state, rows, run)
                 if type(state) is MergeSort:
                     self._account.keep_bytes(COLLECTED_BYTES * (len(state.rows) - before))
+        self._found = roomy(found)
         if self._later is not None:
             self._later.add(late_keys, late)
         if self._account.is_full:
@@ -156,13 +158,12 @@ class _Groups:
         """Collected rows go to disk. If that is not enough, no more groups begin."""
         collected = False
         size = 0
-        for part in parts(list(self._found.values())):
-            for values, states in part:
-                size += size_of(values) + STATE_BYTES * (1 + len(states))
-                for state in states:
-                    if type(state) is MergeSort and state.rows:
-                        state.spill()
-                        collected = True
+        for values, states in each(self._found.values()):
+            size += size_of(values) + STATE_BYTES * (1 + len(states))
+            for state in states:
+                if type(state) is MergeSort and state.rows:
+                    state.spill()
+                    collected = True
         if collected:
             self._account.release()
             self._account.keep_bytes(size)
@@ -183,7 +184,7 @@ class _Groups:
             yield out
         if self._later is None:
             return
-        self._found.clear()
+        self._found = {}
         self._account.release()
         for part in self._later:
             with Account(run) as account:

@@ -7,13 +7,15 @@ values that it takes (remembered up to a bound). ANY and ALL over an equality of
 from __future__ import annotations
 
 import operator
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.hashtables import key_set
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
@@ -35,7 +37,7 @@ class Collected:
     """The rows of an ANY or ALL subquery; `members` is set when the test is membership."""
 
     rows: list[Row]
-    members: frozenset[Any] | None = None
+    members: Container[Any] | None = None
     has_null: bool = False
 
 
@@ -130,13 +132,13 @@ class Apply(Operator):
             return await self._scalar(run)
         if kind == "array":
             with Account(run) as account:
-                values = [row[0] for row in await self._inner.all_rows(run, account)]
+                values = frozen(row[0] for row in await self._inner.all_rows(run, account))
             return _stacked(values) if self._nested else Array(values)
         rows = await self._inner.all_rows(run)
         if self._probe is None:
             return Collected(rows)
-        members = frozenset([row[0] for row in rows])
-        return Collected(rows, members - {None}, None in members)
+        members = key_set(row[0] for row in rows)
+        return Collected(rows, members, None in members)
 
     async def _scalar(self, run: Run) -> Any:
         found: list[Row] = []
@@ -182,9 +184,9 @@ def quantified(test: Function, row: Row, rows: Sequence[Row], ctx: Any, *, use_o
     return result
 
 
-def _stacked(arrays: list[Array | None]) -> Array:
+def _stacked(arrays: Sequence[Array | None]) -> Array:
     """Arrays of a subquery as one array with a dimension more."""
-    present = [array for array in arrays if array is not None and array.dims]
+    present = frozen(array for array in arrays if array is not None and array.dims)
     if len(present) != len(arrays):
         raise QueryError("cannot accumulate null arrays", "22004")
     if not present:

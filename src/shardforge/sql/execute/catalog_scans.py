@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -107,7 +108,7 @@ class VirtualScan(Operator):
     async def _made(self, context: VirtualContext) -> list[tuple[Any, ...]]:
         pick, suffix = self._pick, (self._table.id,)
         while True:
-            made: list[tuple[Any, ...]] = []
+            made = Pile[tuple[Any, ...]]()
             try:
                 for row in self._table.rows(context):
                     made.append(tuple(pick((*row, *suffix))))

@@ -7,10 +7,11 @@ Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, MutableMapping, Sequence
 from contextlib import ExitStack, aclosing
 from typing import Final, NamedTuple, TypeVar
 
+from shardforge.hashtables import roomy
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.operators import Batches, Operator
@@ -92,17 +93,19 @@ async def rows_of(run: Run, name: int) -> Iterable[list[Row]]:
 async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
     """The base, then the step over the rows that were new, until there are none."""
     key_of = row_key_function(cte.types) or _itself
-    seen: set[Row] | None = None if cte.union_all else set()
+    seen: MutableMapping[Row, None] = {}
 
     def fresh(rows: list[Row]) -> list[Row]:
-        if seen is None:
+        nonlocal seen
+        if cte.union_all:
             return rows
         new = []
         for row in rows:
             key = key_of(row)
             if key not in seen:
-                seen.add(key)
+                seen[key] = None
                 new.append(row)
+        seen = roomy(seen)
         return new
 
     plan = cte.plan

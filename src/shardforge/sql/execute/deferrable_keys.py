@@ -10,15 +10,18 @@ Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from shardforge.chunks import Pile
+from shardforge.hashtables import roomy, table_for
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.execute.constraints import unique_violation
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.exclusions import Exclusion
 from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.nodes import TableChange
+from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -44,11 +47,10 @@ class DeferrableKeys:
         ]
         self.any = bool(self._keys)
 
-    def changed(self, changes: Iterable[Changed], run: Run) -> None:
+    def changed(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that came, went or changed."""
-        found = list(changes)
         for key in self._keys:
-            key.expect(found, run)
+            key.expect(changes, run)
 
 
 class Rule(Protocol):
@@ -58,7 +60,7 @@ class Rule(Protocol):
         """What is to be looked at because of a change, each under a key of its own."""
         ...
 
-    async def check(self, due: dict[bytes, Row], run: Run) -> None:
+    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
         """Raise what is wrong."""
         ...
 
@@ -73,18 +75,19 @@ class _Constraint:
 
     def expect(self, changes: Sequence[Changed], run: Run) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
-        due: dict[bytes, Row] = {}
-        for change in changes:
-            due |= self._rule.due(change, run)
+        due = table_for(len(changes))
+        for change in each(changes):
+            due.update(self._rule.due(change, run))
         if not due:
             return
         deferral = run.exec.deferral
         if deferral.deferred(self._timing):
             deferral.defer(self._timing, lambda later: self._rule.check(due, later))
             return
-        memory: dict[bytes, Row] | None = run.memo.get(self)
+        memory: MutableMapping[bytes, Row] | None = run.memo.get(self)
         if memory is not None:
-            memory.update(due)
+            memory.update(each(due.items()))
+            run.memo[self] = roomy(memory)
             return
         run.memo[self] = due
 
@@ -117,13 +120,13 @@ class _Key:
             return None
         return self._guard.unique_key(values, self._index.shard(row))
 
-    async def check(self, due: dict[bytes, Row], run: Run) -> None:
+    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
         """Count the rows of these keys. Raises: 23505."""
         transaction = run.transaction
-        held = await transaction.lock(list(due), LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in held):
+        held = await transaction.lock(Pile(each(due)), LockStrength.UPDATE, WaitPolicy.BLOCK)
+        if any(lock.changed for lock in each(held)):
             transaction.begin_statement()
-        for guard, row in due.items():
+        for guard, row in each(due.items()):
             count = await self._count(row, run)
             if count > 1:
                 raise unique_violation(self._change, self._writer, self._index.index, row, run)

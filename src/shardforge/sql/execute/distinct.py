@@ -5,16 +5,18 @@ Beyond the memory that there is, rows are divided by their keys on disk, and eac
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from contextlib import aclosing
 from operator import itemgetter
 from typing import Any
 
+from shardforge.chunks import frozen
+from shardforge.hashtables import roomy
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
 from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import key_function, row_key_function
 from shardforge.turns import breathe
@@ -33,7 +35,7 @@ class _FirstRows:
         self._run = run
         self._account = account
         self._keys = keys
-        self._seen: set[Any] = set()
+        self._seen: MutableMapping[Any, None] = {}
         self._later: Parts | None = None
         self._level = level
 
@@ -47,8 +49,9 @@ class _FirstRows:
             return fresh
         for key, row in zip(keys, rows, strict=True):
             if key not in seen:
-                seen.add(key)
+                seen[key] = None
                 fresh.append(row)
+        self._seen = roomy(seen)
         if not self._account.keep(fresh):
             self._later = Parts(self._account.file(), self._level)
         return fresh
@@ -57,7 +60,7 @@ class _FirstRows:
         """The others, part by part."""
         if self._later is None:
             return
-        self._seen.clear()
+        self._seen = {}
         self._account.release()
         for part in self._later:
             with Account(self._run) as account:
@@ -97,7 +100,7 @@ class Distinct(Operator):
                     breathe()
                     if fresh:
                         yield [row for _, row in fresh]
-            late = MergeSort(lambda pairs: pairs.sort(key=_NUMBER), _NUMBER, sorting.file)
+            late = MergeSort(sort_by_first, _NUMBER, sorting.file)
             for pairs in firsts.others():
                 late.rows += pairs
                 if not sorting.keep(pairs):
@@ -185,8 +188,8 @@ class _Counted:
         self._all = keep_all
         self._intersect = intersect
         self._level = level
-        self._counts: Counter[Any] = Counter()
-        self._seen: set[Any] = set()
+        self._counts: MutableMapping[Any, int] = {}
+        self._seen: MutableMapping[Any, None] = {}
         self._rights: Parts | None = None
         self._lefts: Parts | None = None
 
@@ -195,10 +198,12 @@ class _Counted:
         if self._rights is not None:
             self._rights.add(keys, keys)
             return
-        before = len(self._counts)
-        self._counts.update(keys)
+        counts, before = self._counts, len(self._counts)
+        for key in keys:
+            counts[key] = counts.get(key, 0) + 1
+        self._counts = roomy(counts)
         if keys:
-            self._account.keep_bytes((len(self._counts) - before) * size_of(keys[0]))
+            self._account.keep_bytes((len(counts) - before) * size_of(keys[0]))
             if self._account.is_full:
                 self._divide()
 
@@ -206,9 +211,9 @@ class _Counted:
         """From now on, rows go to disk."""
         self._rights = Parts(self._account.file(), self._level)
         self._lefts = Parts(self._account.file(), self._level)
-        keys = [key for key, count in self._counts.items() for _ in range(count if self._all else 1)]
+        keys = frozen(key for key, count in self._counts.items() for _ in range(count if self._all else 1))
         self._rights.add(keys, keys)
-        self._counts.clear()
+        self._counts = {}
         self._account.release()
 
     def kept(self, keys: Sequence[Any], rows: Sequence[Row]) -> list[Row]:
@@ -218,17 +223,18 @@ class _Counted:
             return []
         found = [row for key, row in zip(keys, rows, strict=True) if self._stays(key)]
         self._account.keep(() if self._all else found)  # their keys are remembered
+        self._seen = roomy(self._seen)
         return found
 
     def _stays(self, key: Any) -> bool:
         if self._all:
-            found = self._counts[key] > 0
+            found = self._counts.get(key, 0) > 0
             if found:
                 self._counts[key] -= 1
             return found is self._intersect
         if key in self._seen or (key in self._counts) is not self._intersect:
             return False
-        self._seen.add(key)
+        self._seen[key] = None
         return True
 
     def others(self) -> Iterator[list[Row]]:

@@ -12,12 +12,14 @@ Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_u
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import aclosing
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge.chunks import Pile, in_order
 from shardforge.errors import QueryError
+from shardforge.hashtables import key_set, table_for
 from shardforge.keys import is_shape
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -31,6 +33,7 @@ from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import output_function, sort_key
 from shardforge.sql.types.values import Range
 from shardforge.storedtypes import subtype_of
+from shardforge.turns import breathe, each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -89,7 +92,7 @@ class Comparison:
             return self._reaching(rows)
         if not self.in_order:
             return combinations(rows, 2)
-        return pairwise(sorted(rows, key=lambda values: self.key(values[-1])))
+        return pairwise(in_order(rows, lambda values: self.key(values[-1])))
 
     def edges(self, values: Values) -> tuple[float, float] | None:
         """(least, greatest) x of what a shape excludes; None where the last column is none."""
@@ -107,9 +110,9 @@ class Comparison:
 
     def _reaching(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
         """From left to right, each shape with those before it that reach it."""
-        found = [(self.edges(values) or (0.0, 0.0), values) for values in rows]
+        found = [(self.edges(values) or (0.0, 0.0), values) for values in each(rows)]
         before: list[tuple[float, Values]] = []
-        for (left, right), values in sorted(found, key=lambda item: item[0][0]):
+        for (left, right), values in in_order(found, lambda item: item[0][0]):
             before = [(end, other) for end, other in before if not end < left]
             yield from ((other, values) for _, other in before)
             before.append((right, values))
@@ -139,27 +142,29 @@ class Exclusion:
             return {}
         return {after[0].key: new}
 
-    async def check(self, due: dict[bytes, Row], run: Run) -> None:
+    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
         """Compare the rows with the others of their groups. Raises: 23P01."""
         transaction, entries = run.transaction, self._entries
-        groups: dict[bytes, list[tuple[Values, Row]]] = {}
-        for row in due.values():
+        groups: MutableMapping[bytes, list[tuple[Values, Row]]] = table_for(len(due))
+        for row in each(due.values()):
             values = entries.values(row, run)
             guard = self._guard.unique_key([values[place] for place in self._places], entries.shard(row))
             groups.setdefault(guard, []).append((values, row))
-        held = await transaction.lock(list(groups), LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in held):
+        held = await transaction.lock(Pile(each(groups)), LockStrength.UPDATE, WaitPolicy.BLOCK)
+        if any(lock.changed for lock in each(held)):
             transaction.begin_statement()
-        found = await transaction.get_many(list(due))
-        gone = {id(row) for row, entry in zip(due.values(), found, strict=True) if entry is None}  # before the commit
-        for group in groups.values():
-            there = [(values, row) for values, row in group if id(row) not in gone]
+        found = await transaction.get_many(Pile(each(due)))
+        stored = zip(each(due.values()), found, strict=True)
+        gone = key_set(id(row) for row, entry in stored if entry is None)  # before the commit
+        for group in each(groups.values()):
+            there = [(values, row) for values, row in each(group) if id(row) not in gone]
             if len(there) < MANY or not self._comparison.in_order or not await self._compared_in_order(there, run):
                 for values, row in reversed(there):
+                    breathe()
                     other = await self._excluding(values, row, run)
                     if other is not None:
                         raise self._conflict(values, other, run)
-        for guard in groups:
+        for guard in each(groups):
             run.put(guard, b"")
 
     async def _compared_in_order(self, group: Sequence[tuple[Values, Row]], run: Run) -> bool:
@@ -169,9 +174,8 @@ class Exclusion:
         """
         entries, comparison = self._entries, self._comparison
         key = comparison.key
-        ordered = sorted(
-            (item for item in group if not item[0][-1].flags & EMPTY_FLAG), key=lambda item: key(item[0][-1])
-        )
+        filled = Pile(item for item in each(group) if not item[0][-1].flags & EMPTY_FLAG)
+        ordered = Pile(in_order(filled, lambda item: key(item[0][-1])))
         if not ordered:
             return True
         (first, row), (last, _) = ordered[0], ordered[-1]
@@ -184,7 +188,7 @@ class Exclusion:
             return False
         left = len(ordered) * OTHERS_EACH
         previous: Values | None = None
-        new = {self._writer.row_key(row) for _, row in group}
+        new = key_set(self._writer.row_key(row) for _, row in group)
         async for chunk in run.transaction.scan_spans(spans):
             left -= len(chunk)
             if left < 0:

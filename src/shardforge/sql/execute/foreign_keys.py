@@ -9,11 +9,13 @@ Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, MutableMapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.hashtables import distinct, key_set, roomy, table_for
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.constraints import shown_key
 from shardforge.sql.execute.context import Row, Run
@@ -23,12 +25,15 @@ from shardforge.sql.execute.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.rowwriter import RowWriter, picker, with_text_keys
 from shardforge.sql.execute.scans import successive_spans
 from shardforge.sql.plan.nodes import Referenced, Referencing, TableChange
+from shardforge.turns import each, parts
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.target import Changed, Target
 
 Values = tuple[Any, ...]
+Wanted = MutableMapping[Values, list[bytes]]
+"""The keys of the rows that refer to some values."""
 
 
 class Lost(NamedTuple):
@@ -71,12 +76,12 @@ class ForeignKeys:
             reference.expect_changed(changes, attnums, run)
         for incoming in self.incoming:
             if not attnums.isdisjoint(incoming.columns):
-                incoming.lose([lost for c in changes if (lost := incoming.lost(c)) is not None], run)
+                incoming.lose(changes, run)
 
     def deleted(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that are gone."""
         for incoming in self.incoming:
-            incoming.lose([lost for c in changes if (lost := incoming.lost(c)) is not None], run)
+            incoming.lose(changes, run)
 
 
 # ---------------------------------------------------------------- rows that refer
@@ -103,8 +108,8 @@ class _Reference:
         touched, deferred = not attnums.isdisjoint(self.columns), run.exec.deferral.deferred(self.key)
         if not touched and not deferred:
             return
-        rows = []
-        for change in changes:
+        rows = Pile[tuple[bytes, Row]]()
+        for change in each(changes):
             assert change.old is not None, "an update has both rows"
             assert change.new is not None, "an update has both rows"
             differs = touched and self._pick(change.old) != self._pick(change.new)
@@ -116,8 +121,8 @@ class _Reference:
 
     def expect(self, rows: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Check, when the statement (or transaction) ends, that these rows refer to something."""
-        wanted: dict[Values, list[bytes]] = {}
-        for key, row in rows:
+        wanted: Wanted = table_for(len(rows))
+        for key, row in each(rows):
             values = tuple(self._pick(row))
             if None in values:
                 if self.key.match_full and any(value is not None for value in values):
@@ -130,32 +135,33 @@ class _Reference:
         if deferral.deferred(self.key):
             deferral.defer(self.key, lambda later: self._check_late(wanted, later))
             return
-        memory: dict[Values, list[bytes]] | None = run.memo.get(self)
+        memory: Wanted | None = run.memo.get(self)
         if memory is not None:
-            memory.update(wanted)
+            memory.update(each(wanted.items()))
+            run.memo[self] = roomy(memory)
             return
         run.memo[self] = wanted
 
         async def check(later: Run) -> None:
             due = later.memo.pop(self)
-            await self._check(list(due), later)
+            await self._check(Pile(each(due)), later)
 
         run.after.append(check)
 
-    async def _check_late(self, wanted: dict[Values, list[bytes]], run: Run) -> None:
+    async def _check_late(self, wanted: Wanted, run: Run) -> None:
         """At commit: rows that have gone or changed since no longer matter."""
-        expected = [(values, key) for values, keys in wanted.items() for key in keys]
-        stored = await run.transaction.get_many([key for _, key in expected])
-        still = {
-            values: None
-            for (values, _), data in zip(expected, stored, strict=True)
-            if data is not None and tuple(self._pick(self._writer.decode(data))) == values
-        }
-        await self._check(list(still), run)
+        still = Pile[Values]()
+        for values, keys in each(wanted.items()):
+            for some in parts(keys):
+                stored = [data for data in await run.transaction.get_many(some) if data is not None]
+                if any(tuple(self._pick(self._writer.decode(data))) == values for data in stored):
+                    still.append(values)
+                    break
+        await self._check(still, run)
 
     async def _check(self, wanted: list[Values], run: Run) -> None:
-        keys: list[bytes] = []
-        for values in wanted:
+        keys = Pile[bytes]()
+        for values in each(wanted):
             key = self._keys.of(self._to_target(values))
             if key is None:
                 raise self._missing(values, run)
@@ -163,13 +169,13 @@ class _Reference:
         transaction = run.transaction
         if not self._keys.primary:
             held = await transaction.lock(keys, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
-            keys = []
-            for values, lock in zip(wanted, held, strict=True):
+            keys = Pile()
+            for values, lock in zip(each(wanted), held, strict=True):
                 if lock.value is None:
                     raise self._missing(values, run)
                 keys.append(lock.value)
         held = await transaction.lock(keys, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
-        for values, lock in zip(wanted, held, strict=True):
+        for values, lock in zip(each(wanted), held, strict=True):
             if lock.value is None:
                 raise self._missing(values, run)
 
@@ -215,7 +221,7 @@ class _Incoming:
             compile_expression(defaults[attnum], {}) if attnum in defaults else None for attnum in self.key.columns
         ]
 
-    def lost(self, change: Changed) -> Lost | None:
+    def _lost(self, change: Changed) -> Lost | None:
         """The key that a change takes away."""
         assert change.old is not None, "the row was there"
         values = tuple(self._pick(change.old))
@@ -226,11 +232,11 @@ class _Incoming:
         replacement = tuple(self._pick(change.new))
         return None if replacement == values else Lost(values, replacement)
 
-    def lose(self, lost: Sequence[Lost], run: Run) -> None:
-        """Do what the key says about rows that refer to these keys, when the statement has made its changes."""
-        if not lost:
+    def lose(self, changes: Sequence[Changed], run: Run) -> None:
+        """Do what the key says about rows that refer to lost keys, when the statement has made its changes."""
+        keys = Pile(filter(None, map(self._lost, each(changes))))
+        if not keys:
             return
-        keys = list(lost)
 
         async def follow(later: Run) -> None:
             await self._follow(keys, later)
@@ -238,8 +244,8 @@ class _Incoming:
         run.after.append(follow)
 
     async def _follow(self, lost: list[Lost], run: Run) -> None:
-        updates = [item for item in lost if item.replacement is not None]
-        deletes = [item for item in lost if item.replacement is None]
+        updates = Pile(item for item in each(lost) if item.replacement is not None)
+        deletes = Pile(item for item in each(lost) if item.replacement is None)
         for items, action in ((deletes, self.key.on_delete), (updates, self.key.on_update)):
             if not items:
                 continue
@@ -258,9 +264,9 @@ class _Incoming:
         referring = await self._referring(lost, run, LockStrength.KEY_SHARE)
         if not referring:
             return
-        for item in lost:
-            identity = self._identity(item.values)
-            if any(found == identity for found, _ in referring):
+        referred = key_set(identity for identity, _ in referring)
+        for item in each(lost):
+            if self._identity(item.values) in referred:
                 if self.key.on_delete != "r" and await self._present(item.values, run):
                     continue
                 raise self._still_referenced(item.values, run)
@@ -281,21 +287,21 @@ class _Incoming:
             return
         child = self.child
         if action == "c" and lost[0].replacement is None:
-            gone = [Changed(key, row, None) for _, (key, row) in referring]
+            gone = Pile(Changed(key, row, None) for _, (key, row) in each(referring))
             await child.delete(await child.before_delete(gone, run), run)
             return
         set_columns = (
             self.key.columns if lost[0].replacement is not None else self.key.delete_columns or self.key.columns
         )
         places = [(number, child.writer.position[a]) for number, a in enumerate(self.key.columns) if a in set_columns]
-        replacements = {
-            self._identity(item.values): None if item.replacement is None else self._types.assigned(item.replacement)
-            for item in lost
-        }
+        replacements = table_for(len(lost))
+        for item in each(lost):
+            replacement = None if item.replacement is None else self._types.assigned(item.replacement)
+            replacements[self._identity(item.values)] = replacement
         generated = {attnum for attnum, _ in child.change.generated}
         assigned = frozenset(self.key.columns) | generated
-        changes = []
-        for identity, (key, row) in referring:
+        changes = Pile[Changed]()
+        for identity, (key, row) in each(referring):
             values = list(row)
             new_values: Sequence[Any] | None = replacements[identity] if action == "c" else None
             for number, place in places:
@@ -318,18 +324,19 @@ class _Incoming:
         self, lost: list[Lost], run: Run, strength: LockStrength
     ) -> list[tuple[Any, tuple[bytes, Row]]]:
         """(identity of the key, (row key, row)) of every row that refers to a lost key, locked."""
-        wanted = {self._identity(item.values) for item in lost}
+        wanted = key_set(self._identity(item.values) for item in lost)
         transaction = run.transaction
         while True:
             keys = await self._candidates(lost, wanted, run)
             if transaction.isolation is not Isolation.READ_COMMITTED:
-                keys = list(dict.fromkeys([*keys, *await self._newest(lost, wanted, run)]))
+                keys += each(await self._newest(lost, wanted, run))
+                keys = distinct(keys)
             held = await transaction.lock(keys, strength, WaitPolicy.BLOCK)
-            if not any(lock.changed for lock in held):
+            if not any(lock.changed for lock in each(held)):
                 break
             transaction.begin_statement()
-        found = []
-        for lock in held:
+        found = Pile[tuple[Any, tuple[bytes, Row]]]()
+        for lock in each(held):
             if lock.value is None:
                 continue
             row = self.child.writer.decode(lock.value)
@@ -342,7 +349,7 @@ class _Incoming:
         """The identity of the key that a referring row has."""
         return self._identity(self._types.to_target(self._child_pick(row)))
 
-    async def _newest(self, lost: list[Lost], wanted: set[Any], run: Run) -> list[bytes]:
+    async def _newest(self, lost: list[Lost], wanted: Container[Any], run: Run) -> list[bytes]:
         """Referring rows in the newest state, whatever the transaction's snapshot shows."""
         reader = run.exec.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
         own = run.transaction
@@ -353,16 +360,16 @@ class _Incoming:
             run.transaction = own
             await reader.rollback()
 
-    async def _candidates(self, lost: list[Lost], wanted: set[Any], run: Run) -> list[bytes]:
+    async def _candidates(self, lost: list[Lost], wanted: Container[Any], run: Run) -> list[bytes]:
         """Keys of rows that refer to a lost key, by the index on the referring columns or by reading all."""
         child = self.child.writer
         if self._index is None:
-            keys: list[bytes] = []
+            keys = Pile[bytes]()
             owns = child.primary.owner()
             spans = child.primary.whole()
             async with aclosing(successive_spans(run, spans, reverse=False, goal=None)) as chunks:
                 async for chunk in chunks:
-                    for key, value in chunk:
+                    for key, value in each(chunk):
                         if owns is not None and not owns(key):
                             continue
                         if self._referred(child.decode(value)) in wanted:
@@ -370,12 +377,12 @@ class _Incoming:
             return keys
         space = IndexSpace(self.child.table, self._index)
         order = {attnum: place for place, attnum in enumerate(self.key.columns)}
-        parts = self._index.columns[: len(self.key.columns)]
-        leading = [order[part.column_id] for part in parts]
-        kept, types = [part.sort_keys for part in parts], [part.type_oid for part in parts]
+        columns = self._index.columns[: len(self.key.columns)]
+        leading = [order[part.column_id] for part in columns]
+        kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
         is_loose = any(kept)
-        found: list[bytes] = []
-        for item in lost:
+        found = Pile[bytes]()
+        for item in each(lost):
             sought = self._types.sought(item.values)
             if sought is None:
                 continue

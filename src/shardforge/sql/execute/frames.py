@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from typing import Any, NamedTuple, TypeAlias
 
+from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.functions.window_range import RangeBounds
-from shardforge.turns import parts
+from shardforge.turns import breathe, each
 
 Numbers: TypeAlias = "array[int]"
 """Of rows: eight bytes each."""
@@ -66,24 +67,19 @@ class FrameFinder:
         firsts: Iterable[int]
         lasts: Iterable[int]
         if frame.mode == "rows":
-            firsts = (self._row_bound(frame.start, at, start, total) for part in parts(range(total)) for at in part)
-            lasts = (self._row_bound(frame.end, at, end, total) + 1 for part in parts(range(total)) for at in part)
+            firsts = (self._row_bound(frame.start, at, start, total) for at in range(total))
+            lasts = (self._row_bound(frame.end, at, end, total) + 1 for at in range(total))
         elif frame.mode == "groups":
             groups = _group_numbers(peer_start)
-            begins = array("q", (at for at in range(total) if peer_start[at] == at))
-            firsts = (
-                self._group_start(groups, begins, at, start, total) for part in parts(range(total)) for at in part
-            )
-            lasts = (self._group_end(groups, begins, at, end, total) for part in parts(range(total)) for at in part)
+            begins = array("q", (at for at in each(range(total)) if peer_start[at] == at))
+            firsts = (self._group_start(groups, begins, at, start, total) for at in range(total))
+            lasts = (self._group_end(groups, begins, at, end, total) for at in range(total))
         elif self._offset_range:
             return self._range_bounds(rows, peer_start, peer_end, start, end, ctx)
         else:
             firsts = repeat(0, total) if frame.start == "unbounded_preceding" else peer_start
             lasts = repeat(total, total) if frame.end == "unbounded_following" else peer_end
-        return Bounds(
-            array("q", (min(max(first, 0), total) for first in firsts)),
-            array("q", (max(min(last, total), 0) for last in lasts)),
-        )
+        return Bounds(_within(firsts, total), _within(lasts, total))
 
     def _offset(self, function: Any, which: str, row: Row, ctx: Any) -> Any:
         if function is None:
@@ -124,24 +120,26 @@ class FrameFinder:
     ) -> Bounds:
         """RANGE with offsets: both ends only ever move on from row to row."""
         frame, total = self._frame, len(rows)
-        values = [self._range.value(self._value(row, ctx)) for row in rows]
-        keys = [None if value is None else self._range.key(value) for value in values]
+        values = Pile(self._range.value(self._value(row, ctx)) for row in each(rows))
+        keys = Pile(None if value is None else self._range.key(value) for value in each(values))
         for offset in (start, end):
-            if offset is not None and any(value is not None for value in values):
+            if offset is not None and any(value is not None for value in each(values)):
                 self._range.check(offset)
         first = last = 0
         found = Bounds(array("q"), array("q"))
-        for at, value in enumerate(values):
+        for at, value in enumerate(each(values)):
             if frame.start in ("preceding", "following"):
                 bound = self._bound(frame.start, value, start, ctx, is_start=True)
                 while first < total and not self._reaches(keys[first], bound, is_start=True):
                     first += 1
+                    breathe()
             else:
                 first = 0 if frame.start == "unbounded_preceding" else peer_start[at]
             if frame.end in ("preceding", "following"):
                 bound = self._bound(frame.end, value, end, ctx, is_start=False)
                 while last < total and not self._reaches(keys[last], bound, is_start=False):
                     last += 1
+                    breathe()
             else:
                 last = total if frame.end == "unbounded_following" else peer_end[at]
             found.first.append(first)
@@ -179,19 +177,24 @@ class FrameFinder:
             if not exclude or exclude == "no others":
                 return whole
             if exclude == "current row":
-                return [i for i in whole if i != at]
+                return frozen(i for i in each(whole) if i != at)
             peers = range(peer_start[at], peer_end[at])
             if exclude == "group":
-                return [i for i in whole if i not in peers]
-            return [i for i in whole if i == at or i not in peers]
+                return frozen(i for i in each(whole) if i not in peers)
+            return frozen(i for i in each(whole) if i == at or i not in peers)
 
         return frame
+
+
+def _within(bounds: Iterable[int], total: int) -> Numbers:
+    """One bound for each of so many rows."""
+    return array("q", (min(max(bound, 0), total) for _, bound in zip(each(range(total)), bounds, strict=True)))
 
 
 def _group_numbers(peer_start: Sequence[int]) -> Numbers:
     numbers = array("q")
     number = -1
-    for at, start in enumerate(peer_start):
+    for at, start in enumerate(each(peer_start)):
         number += start == at
         numbers.append(number)
     return numbers

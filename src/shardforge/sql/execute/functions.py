@@ -112,7 +112,7 @@ def _given_rows(index: int) -> SetFunction:
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         rows = ctx.params[index] or ()
-        return [one[0] for one in rows] if rows and len(rows[0]) == 1 else rows
+        return (one[0] for one in rows) if rows and len(rows[0]) == 1 else rows
 
     return values
 

@@ -8,10 +8,13 @@ join are extended with NULLs.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, Sequence
 from contextlib import aclosing
+from itertools import chain, islice
 from typing import Any, TypeAlias
 
+from shardforge.chunks import Pile
+from shardforge.hashtables import roomy
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.expressions import compile_optional, layout_of
@@ -20,7 +23,7 @@ from shardforge.sql.execute.row_files import KeptRows, Parts, RowFile
 from shardforge.sql.execute.rows import join_keys_function
 from shardforge.sql.execute.scans import TableScanOperator, pairs
 from shardforge.sql.plan.comparisons import without_relabel
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, each, parts
 from shardforge.txn.coordinator import RemoteFilter
 
 PROBE_ROWS = 64
@@ -31,7 +34,7 @@ NARROWING_MAX = 500
 PARTNERS_MAX = 64
 """Where no key has more rows, a portion of left rows is joined in one go."""
 
-Table: TypeAlias = dict[Any, list[Row]]
+Table: TypeAlias = MutableMapping[Any, list[Row]]
 """The right side by key."""
 Pairing = Callable[[Row, Sequence[Row], Any], list[Row]]
 
@@ -53,6 +56,13 @@ def kept_of(kind: str, left: Row, found: list[Row], nulls: Row) -> list[Row]:
     if kind == "left":
         return found or [left + nulls]
     return [left] if bool(found) is (kind == "semi") else []
+
+
+class _Met:
+    """The rows of the right side of a full join that have met a partner."""
+
+    def __init__(self) -> None:
+        self.ids: MutableMapping[int, None] = {}
 
 
 class _Join(Operator):
@@ -88,73 +98,93 @@ class _Join(Operator):
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         """The same of the right side."""
 
-    def _fill(self, table: Table, rows: list[Row], run: Run) -> None:
+    def _filled(self, table: Table, rows: list[Row], run: Run) -> Table:
         """Add rows of the right side. Those without a key join nothing, but a full join gives them out."""
         for key, row in zip(self._right_keys(rows, run), rows, strict=True):
             found = table.get(key)
             if found is not None:
                 found.append(row)
+                if len(found) == BATCH_ROWS:
+                    table[key] = Pile(found)
             elif key is not None or self._kind == "full":
                 table[key] = [row]
+        return roomy(table)
 
-    def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: set[int]) -> list[Row]:
-        """The row joined to its partners. A full join notes which rows of the right side have met one."""
+    def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: _Met) -> list[Row]:
+        """The row joined to its partners among some. A full join notes which rows of the right side have met one."""
         if self._kind != "full":
             return self._matching(row, rights, run)
         out: list[Row] = []
-        for part in parts(rights):
-            for right in part:
-                if joined := self._matching(row, (right,), run):
-                    met.add(id(right))
-                    out += joined
+        for right in each(rights):
+            if joined := self._matching(row, (right,), run):
+                met.ids[id(right)] = None
+                out += joined
+        met.ids = roomy(met.ids)
         return out
 
-    def _alone(self, table: Table, met: set[int]) -> list[Row]:
+    def _add(self, row: Row, rights: Sequence[Row], run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
+        """Add what the join gives for a left row to `out`, which is handed on whenever it is full."""
+        kind, alone = self._kind, True
+        for some in _portions(rights):
+            if joined := self._partners(row, some, run, met):
+                alone = False
+                if kind in ("semi", "anti"):
+                    break
+                out += joined
+                if len(out) >= BATCH_ROWS:
+                    yield _taken(out)
+        if kind == ("anti" if alone else "semi"):
+            out.append(row)
+        elif alone and kind in ("left", "full"):
+            out.append(row + self._right_nulls)
+        if len(out) >= BATCH_ROWS:
+            yield _taken(out)
+
+    def _alone(self, rights: Iterable[Sequence[Row]], met: _Met) -> Iterator[list[Row]]:
         """What a full join gives for rows of the right side that have met nobody."""
-        nulls = self._left_nulls
-        return [
-            nulls + right
-            for part in parts(list(table.values()))
-            for rights in part
-            for right in rights
-            if id(right) not in met
-        ]
+        nulls, left = self._left_nulls, chain.from_iterable(rights)
+        while some := list(islice(left, BATCH_ROWS)):
+            breathe()
+            if out := [nulls + right for right in some if id(right) not in met.ids]:
+                yield out
 
     def _on_disk(self, lefts: RowFile, rights: RowFile, run: Run) -> Iterator[list[Row]]:
         """Join two files: all of the left one with as much of the right one as fits into memory, and so on."""
         kind, has_met = self._kind, bytearray(lefts.count)
         for table in self._tables(rights, run):
-            met: set[int] = set()
-            at = 0
+            met, at = _Met(), 0
             for batch in lefts:
                 out: list[Row] = []
                 for row, key in zip(batch, self._left_keys(batch, run), strict=True):
-                    partners = None if key is None else table.get(key)
-                    if partners and (joined := self._partners(row, partners, run, met)):
-                        if kind == "semi" and not has_met[at]:
-                            out.append(row)
-                        elif kind not in ("semi", "anti"):
-                            out += joined
-                        has_met[at] = 1
+                    for some in _portions(() if key is None else table.get(key, ())):
+                        if joined := self._partners(row, some, run, met):
+                            if kind == "semi" and not has_met[at]:
+                                out.append(row)
+                            elif kind not in ("semi", "anti"):
+                                out += joined
+                            has_met[at] = 1
+                            if len(out) >= BATCH_ROWS:
+                                yield _taken(out)
                     at += 1
-                    if len(out) >= BATCH_ROWS:
-                        yield out
-                        out = []
                 yield out
             if kind == "full":
-                yield self._alone(table, met)
+                yield from self._alone(table.values(), met)
         if kind in ("left", "full", "anti"):
             nulls = () if kind == "anti" else self._right_nulls
             at = 0
             for batch in lefts:
-                yield [row + nulls for row, met_one in zip(batch, has_met[at:], strict=False) if not met_one]
+                yield [
+                    row + nulls
+                    for row, met_one in zip(batch, has_met[at : at + len(batch)], strict=True)
+                    if not met_one
+                ]
                 at += len(batch)
 
     def _tables(self, rights: RowFile, run: Run) -> Iterator[Table]:
         table: Table = {}
         with Account(run) as account:
             for batch in rights:
-                self._fill(table, batch, run)
+                table = self._filled(table, batch, run)
                 if not account.keep(batch):
                     yield table
                     table = {}
@@ -217,25 +247,27 @@ class HashJoin(_Join):
             if self._to_left is not None:
                 ours, theirs = self._to_left
                 place, few = self._right.layout[theirs], len(table) <= NARROWING_MAX
-                wanted = {row[place] for found in table.values() for row in found} if few else None
+                wanted = {row[place] for found in table.values() for row in each(found)} if few else None
                 self._left.narrow(run, ours, wanted)
             if not table and self._kind in ("inner", "semi"):
                 return
-            join = self._join_all if self._plain and self._kind != "full" and _few(table) else self._join_each
-            met: set[int] = set()
+            at_once = self._plain and self._kind != "full" and _few(table)
+            met = _Met()
             out = []
             async with aclosing(lefts) as source:
                 async for batch in source:
                     for part in chunks(batch, PROBE_ROWS):
-                        out += join(part, table, run, met)
+                        for full in (
+                            self._join_all(part, table, run, out)
+                            if at_once
+                            else self._join_each(part, table, run, met, out)
+                        ):
+                            await run.breathe(len(full))
+                            yield full
                         breathe()
-                        if len(out) >= BATCH_ROWS:
-                            await run.breathe(len(out))
-                            yield out
-                            out = []
-            if self._kind == "full":
-                out += self._alone(table, met)
             if out:
+                yield out
+            for out in self._alone(table.values(), met) if self._kind == "full" else ():
                 yield out
 
     async def _build(self, run: Run, account: Account) -> tuple[Table, Parts | None]:
@@ -247,13 +279,13 @@ class HashJoin(_Join):
                 if divided is not None:
                     divided.add(self._right_keys(batch, run), batch)
                     continue
-                self._fill(table, batch, run)
+                table = self._filled(table, batch, run)
                 breathe()
                 if not account.keep(batch):
                     divided = Parts(account.file())
-                    for part in parts(list(table.items())):
-                        rows = [row for _, rows in part for row in rows]
-                        divided.add([key for key, rows in part for _ in rows], rows)
+                    keyed = ((key, row) for key, rows in table.items() for row in rows)
+                    while some := list(islice(keyed, BATCH_ROWS)):
+                        divided.add([key for key, _ in some], [row for _, row in some])
                     table = {}
                     account.release()
         return table, divided
@@ -283,31 +315,38 @@ class HashJoin(_Join):
                 if out:
                     yield out
 
-    def _join_all(self, rows: list[Row], table: Table, run: Run, met: set[int]) -> list[Row]:
+    def _join_all(self, rows: list[Row], table: Table, run: Run, out: list[Row]) -> Iterator[list[Row]]:
         """Join without a condition, where no key has many partners."""
         keyed = zip(rows, self._left_keys(rows, run), strict=True)
         if self._kind == "semi":
-            return [row for row, key in keyed if key in table]
-        if self._kind == "anti":
-            return [row for row, key in keyed if key not in table]
-        partners, alone = table.get, [self._right_nulls] if self._kind == "left" else []
-        return [row + right for row, key in keyed for right in partners(key, alone)]
+            out += [row for row, key in keyed if key in table]
+        elif self._kind == "anti":
+            out += [row for row, key in keyed if key not in table]
+        else:
+            partners, alone = table.get, [self._right_nulls] if self._kind == "left" else []
+            out += [row + right for row, key in keyed for right in partners(key, alone)]
+        if len(out) >= BATCH_ROWS:
+            yield _taken(out)
 
-    def _join_each(self, rows: list[Row], table: Table, run: Run, met: set[int]) -> list[Row]:
+    def _join_each(self, rows: list[Row], table: Table, run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
         """Join row by row."""
-        kind, out = self._kind, []
         for row, key in zip(rows, self._left_keys(rows, run), strict=True):
             breathe()
-            rights = None if key is None else table.get(key)
-            joined = self._partners(row, rights, run, met) if rights else []
-            if kind in ("semi", "anti"):
-                if bool(joined) is (kind == "semi"):
-                    out.append(row)
-            elif joined or kind == "inner":
-                out += joined
-            else:
-                out.append(row + self._right_nulls)
-        return out
+            yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
+
+
+def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
+    """A batch at a time: one row may have millions of partners."""
+    if len(rows) > BATCH_ROWS:
+        return chunks(rows)
+    return (rows,) if rows else ()
+
+
+def _taken(out: list[Row]) -> list[Row]:
+    """The rows of a list, which is emptied."""
+    rows = out.copy()
+    out.clear()
+    return rows
 
 
 async def _resumed(head: Sequence[list[Row]], rest: Batches) -> Batches:
@@ -321,7 +360,7 @@ async def _resumed(head: Sequence[list[Row]], rest: Batches) -> Batches:
 
 def _few(table: Table) -> bool:
     """Whether no key has so many rows that joining them takes long."""
-    return all(len(rows) <= PARTNERS_MAX for part in parts(list(table.values())) for rows in part)
+    return all(len(rows) <= PARTNERS_MAX for rows in each(table.values()))
 
 
 class NestedLoop(_Join):
@@ -367,20 +406,17 @@ class NestedLoop(_Join):
                     if out:
                         yield out
                 return
-            rights = [row for batch in kept for row in batch]
-            met: set[int] = set()
+            rights, met = kept.as_sequence(), _Met()
             out = []
             async with aclosing(self._left.batches(run)) as source:
                 async for batch in source:
                     for row in batch:
                         await run.breathe(len(rights))
-                        self._add(row, self._partners(row, rights, run, met), out)
-                        if len(out) >= BATCH_ROWS:
-                            yield out
-                            out = []
-            if self._kind == "full":
-                out += self._alone({(): rights}, met)
+                        for full in self._add(row, rights, run, met, out):
+                            yield full
             if out:
+                yield out
+            for out in self._alone(kept, met) if self._kind == "full" else ():
                 yield out
 
     async def _each(self, run: Run, goal: int | None) -> Batches:
@@ -417,16 +453,6 @@ class NestedLoop(_Join):
                     await run.breathe(1)
         if out:
             yield out
-
-    def _add(self, row: Row, joined: list[Row], out: list[Row]) -> None:
-        kind = self._kind
-        if kind in ("semi", "anti"):
-            if bool(joined) is (kind == "semi"):
-                out.append(row)
-        elif joined or kind == "inner":
-            out += joined
-        else:
-            out.append(row + self._right_nulls)
 
 
 class IndexJoin(Operator):

@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.hashtables import key_set
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.ctes import CteOperator, rows_of
 from shardforge.sql.execute.locking import Restart
 from shardforge.sql.execute.operators import Change
 from shardforge.sql.plan import nodes
+from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -46,19 +49,16 @@ class Merge(Change):
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""
-        keys: dict[bytes, None] = {}
+        keys = Pile[bytes]()
         for batch in await rows_of(run, self._merged.name):
-            for row in batch:
-                if row[self._which] in self._changing:
-                    key = row[self._key]
-                    if key in keys:
-                        raise QueryError(
-                            "MERGE command cannot affect row a second time",
-                            "21000",
-                            hint="Ensure that not more than one source row matches any one target row.",
-                        )
-                    keys[key] = None
+            keys += [row[self._key] for row in batch if row[self._which] in self._changing]
             await run.changed(len(batch))
-        held = await run.transaction.lock(list(keys), LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in held):
+        if len(key_set(keys)) < len(keys):
+            raise QueryError(
+                "MERGE command cannot affect row a second time",
+                "21000",
+                hint="Ensure that not more than one source row matches any one target row.",
+            )
+        held = await run.transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        if any(lock.changed for lock in each(held)):
             raise Restart

@@ -7,10 +7,11 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
+from shardforge.chunks import Pile
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.row_files import RowFile
 from shardforge.sql.execute.spill import SpillFile
-from shardforge.turns import breathe, bury
+from shardforge.turns import breathe
 
 RUNS_MAX: Final = 64
 """Runs that are merged at once: a block of each is in memory."""
@@ -28,7 +29,7 @@ class MergeSort:
     def __init__(
         self, sort: Callable[[list[Any]], None], key: Callable[[Any], Any], file: Callable[[], SpillFile]
     ) -> None:
-        self.rows: list[Any] = []
+        self.rows = Pile[Any]()
         """Those in memory."""
         self._sort = sort
         self._key = key
@@ -42,36 +43,30 @@ class MergeSort:
 
     async def take(self, batches: AsyncGenerator[list[Any], None], account: Account) -> None:
         """Take all rows there are; what does not fit into the account's memory goes to disk."""
-        try:
-            async with aclosing(batches) as source:
-                async for batch in source:
-                    self.rows += batch
-                    if not account.keep(batch):
-                        self.spill()
-                        account.release()
-        except BaseException:
-            bury(self.rows)
-            raise
+        async with aclosing(batches) as source:
+            async for batch in source:
+                self.rows += batch
+                if not account.keep(batch):
+                    self.spill()
+                    account.release()
 
     def spill(self) -> None:
         """Write what is in memory."""
-        rows, self.rows = self.rows, []
+        rows, self.rows = self.rows, Pile()
         if rows:
             self._sort(rows)
             run = RowFile(self._file())
-            run.add(rows)
+            for start in range(0, len(rows), BATCH_ROWS):
+                run.add(rows[start : start + BATCH_ROWS])
             self._runs.append(run)
 
     def ordered(self) -> Iterator[list[Any]]:
         """All rows in order, equal ones as they came."""
         if not self._runs:
-            rows, self.rows = self.rows, []
-            try:
-                self._sort(rows)
-                for start in range(0, len(rows), BATCH_ROWS):
-                    yield rows[start : start + BATCH_ROWS]
-            finally:
-                bury(rows)
+            rows, self.rows = self.rows, Pile()
+            self._sort(rows)
+            for start in range(0, len(rows), BATCH_ROWS):
+                yield rows[start : start + BATCH_ROWS]
             return
         self.spill()
         while len(self._runs) > RUNS_MAX:

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from shardforge.chunks import Pile
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.expressions import Function, compile_expression, layout_of
@@ -61,7 +62,7 @@ class Operator(ABC):
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Every row, kept on an account (the statement's, when none is given)."""
         account = account or run.account
-        rows: list[Row] = []
+        rows = Pile[Row]()
         async with aclosing(self.batches(run)) as batches:
             async for batch in batches:
                 account.hold(batch)
@@ -86,8 +87,8 @@ class Change(Operator):
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         count, result = await self.change(run)
         run.memo[self] = count
-        if result:
-            yield result
+        for batch in chunks(result):
+            yield batch
 
 
 def chunks(rows: Sequence[Row], size: int = BATCH_ROWS) -> Iterator[list[Row]]:

@@ -6,7 +6,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.turns import breathe, parts
+from shardforge import copies
+from shardforge.chunks import Pile
+from shardforge.turns import each, parts
 
 AT_ONCE: Final = 10_000
 """Some three milliseconds, for what the interpreter compares fast."""
@@ -31,18 +33,31 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> list[int]:
     for value in sample[SAMPLED::SAMPLED]:
         if not limits or limits[-1] != value:
             limits.append(value)
-    divided: list[list[int]] = [[] for _ in range(2 * len(limits) + 1)]
+    divided: list[list[int]] = [Pile() for _ in range(2 * len(limits) + 1)]
     for part in parts(range(len(by))):
         for at in part:
             value = by[at]
             place = bisect_left(limits, value)
             equal = place < len(limits) and limits[place] == value
             divided[2 * place + equal].append(at)
-    order: list[int] = []
+    order = Pile[int]()
     for number in range(len(divided))[:: -1 if descending else 1]:
         portion, divided[number] = divided[number], []
         if number % 2 == 0:
             portion.sort(key=by.__getitem__, reverse=descending)
-        order += portion
-        breathe()
+        for some in copies.slices(portion, AT_ONCE):  # equal values may be many
+            order += some
     return order
+
+
+def put_in_order(rows: list[Any], order: Sequence[int]) -> None:
+    """`rows[:] = [rows[at] for at in order]`."""
+    before, place = Pile(each(rows)), 0
+    for places in parts(order):
+        rows[place : place + len(places)] = [before[at] for at in places]
+        place += len(places)
+
+
+def sort_by_first(rows: list[Any]) -> None:
+    """Sort tuples by their first items, stably."""
+    put_in_order(rows, order_of(Pile(row[0] for row in each(rows))))

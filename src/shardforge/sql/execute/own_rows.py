@@ -11,6 +11,8 @@ from typing import Final
 
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import Pairs
+from shardforge.sql.execute.context import BATCH_ROWS
+from shardforge.turns import breathe
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = 10_000
@@ -19,7 +21,7 @@ WRITES_MAX: Final = 10_000
 
 def has_own(writes: WriteBuffer, spans: Sequence[Span]) -> bool:
     """Whether `own_last` has something to do in a scan of these spans."""
-    return len(writes.values) <= WRITES_MAX and any(writes.in_span(start, end) for start, end in spans)
+    return len(writes.values) <= WRITES_MAX and any(writes.touches(start, end) for start, end in spans)
 
 
 async def own_last(source: AsyncGenerator[Pairs, None], writes: WriteBuffer) -> AsyncGenerator[Pairs, None]:
@@ -32,5 +34,7 @@ async def own_last(source: AsyncGenerator[Pairs, None], writes: WriteBuffer) -> 
             own += [pair for pair in chunk if pair[0] in places]
             if others:
                 yield others
-    if own:
-        yield sorted(own, key=lambda pair: places[pair[0]])
+    own.sort(key=lambda pair: places[pair[0]])
+    for start in range(0, len(own), BATCH_ROWS):
+        yield own[start : start + BATCH_ROWS]
+        breathe()

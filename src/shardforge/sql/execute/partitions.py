@@ -9,10 +9,13 @@ Source: PostgreSQL 15, src/backend/executor/execPartition.c, nodeModifyTable.c (
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.hashtables import key_set, table_for
 from shardforge.sql.bind.families import is_whole
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
@@ -26,6 +29,7 @@ from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.sql.types.registry import output_function
+from shardforge.turns import each
 
 
 def target_of(change: TableChange) -> Target:
@@ -164,12 +168,12 @@ class PartitionedTarget(Target):
         """Every partition."""
         return map(self.partition, self._parts.changes)
 
-    def _sorted(self, changes: Iterable[Changed], run: Run) -> dict[Partition, list[Changed]]:
+    def _sorted(self, changes: Sequence[Changed], run: Run) -> dict[Partition, list[Changed]]:
         """Changes by the partition that has the old row."""
-        found: dict[Partition, list[Changed]] = {}
-        for change in changes:
+        found: dict[Partition, list[Changed]] = defaultdict(Pile)
+        for change in each(changes):
             assert change.old is not None, "the row was there"
-            found.setdefault(self.of_row(change.old, run), []).append(change)
+            found[self.of_row(change.old, run)].append(change)
         return found
 
     async def insert(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> None:
@@ -195,13 +199,12 @@ class PartitionedTarget(Target):
         self, changes: Sequence[Changed], attnums: frozenset[int], run: Run, assigned: frozenset[int] | None = None
     ) -> None:
         """See `Target`."""
-        moved: list[Changed] = []
-        kept: set[bytes] = set()
+        moved = Pile[Changed]()
+        kept = table_for(len(changes))
         """Rows that a trigger does not let leave their partition."""
         for partition, own in self._sorted(changes, run).items():
-            staying: list[Changed] = []
-            leaving: list[Changed] = []
-            for change in own:
+            staying, leaving = Pile[Changed](), Pile[Changed]()
+            for change in each(own):
                 assert change.new is not None, "an update has a new row"
                 old, stays = partition.down(change.old or ()), self.of_row(change.new, run) is partition
                 new = self._numbered_as(partition, old, partition.down(change.new))
@@ -210,13 +213,15 @@ class PartitionedTarget(Target):
                     moved.append(change)
             if leaving:
                 gone = await partition.target.before_delete(leaving, run)
-                await partition.target.taken([change.key for change in gone], run)  # a change holds a weaker lock
+                keys = Pile(change.key for change in each(gone))
+                await partition.target.taken(keys, run)  # a change holds a weaker lock
                 await partition.target.delete(gone, run)
-                kept |= {change.key for change in leaving} - {change.key for change in gone}
+                left = key_set(keys)
+                kept.update((change.key, None) for change in each(leaving) if change.key not in left)
             if staying:
                 named = None if assigned is None else partition.columns(assigned)
                 await partition.target.update(staying, partition.columns(attnums), run, named)
-        for change in moved:
+        for change in each(moved):
             if change.key in kept:
                 continue
             assert change.new is not None, "an update has a new row"
@@ -238,7 +243,7 @@ class PartitionedTarget(Target):
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """See `Target`."""
         for partition, own in self._sorted(changes, run).items():
-            gone = [Changed(change.key, partition.down(change.old or ()), None) for change in own]
+            gone = Pile(Changed(change.key, partition.down(change.old or ()), None) for change in each(own))
             await partition.target.delete(gone, run)
         if self.triggers is not None:
             self.triggers.after(DELETE, changes, run)

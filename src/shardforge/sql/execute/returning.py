@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from shardforge.chunks import Pile
 from shardforge.sql.bind.ranges import TABLE_OID
 from shardforge.sql.bind.tables import XMAX
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
-from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.operators import GivenRows, Operator
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.operators import GivenRows, Operator, chunks
 from shardforge.sql.execute.partitions import PartitionedTarget
 from shardforge.sql.execute.rows import evaluated, may_wait, project_function, row_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.execute.target import Target
 from shardforge.sql.plan import nodes
+from shardforge.turns import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -52,13 +54,15 @@ class Returning:
         """The result rows."""
         if self._partitioned is not None:
             width, owner = len(self._partitioned.writer.attnums), self._partitioned.owner
-            combined = [(*row, owner(row[:width], run)) for row in combined]
+            combined = Pile((*row, owner(row[:width], run)) for row in each(combined))
         if self._plan is not None:
-            run.memo[self._given] = [tuple(self._pick(row)) for row in combined]
+            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(combined))
             return await self._plan.all_rows(run)
         if self._may_wait:
             return await evaluated(self._row, combined, run)
-        return self._project(combined, run)
+        if len(combined) <= BATCH_ROWS:
+            return self._project(combined, run)
+        return Pile(row for some in chunks(combined) for row in each(self._project(some, run)))
 
 
 def result_layout(

@@ -8,11 +8,13 @@ from __future__ import annotations
 import pickle
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Any, Final
 
+from shardforge.chunks import frozen
 from shardforge.sql.execute.context import Account, size_of
 from shardforge.sql.execute.spill import Piece, SpillFile
-from shardforge.turns import breathe
+from shardforge.turns import breathe, bury
 
 BLOCK_ROWS: Final = 1024
 BLOCK_BYTES: Final = 256 * 1024
@@ -113,6 +115,15 @@ class KeptRows:
         """Where they are if they do not fit into memory."""
         self.count = 0
 
+    def __del__(self) -> None:
+        self._let_go()
+
+    def _let_go(self) -> None:
+        if self.count > BLOCK_ROWS and self._batches:
+            # A copy, because an iterator may still go over the list.
+            bury(self._batches.copy(), weight=self.count // len(self._batches))
+        self._batches = []
+
     def add(self, rows: list[Any]) -> None:
         """Add rows at the end."""
         self.count += len(rows)
@@ -124,7 +135,7 @@ class KeptRows:
             self.file = RowFile(self._account.file())
             for batch in self._batches:
                 self.file.add(batch)
-            self._batches = []
+            self._let_go()
             self._account.release()
 
     def __iter__(self) -> Iterator[list[Any]]:
@@ -134,7 +145,7 @@ class KeptRows:
         """The rows by their numbers."""
         if self.file is not None:
             return _Numbered(self.file)
-        return self._batches[0] if len(self._batches) == 1 else [row for batch in self._batches for row in batch]
+        return self._batches[0] if len(self._batches) == 1 else frozen(chain.from_iterable(self._batches))
 
 
 class _Numbered(Sequence[Any]):

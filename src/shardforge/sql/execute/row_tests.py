@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
@@ -15,6 +16,7 @@ from shardforge.sql.execute.operators import GivenRows, Operator
 from shardforge.sql.execute.rows import evaluated, row_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
+from shardforge.turns import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -42,9 +44,9 @@ class RowTests:
         if self._plan is None:
             found = await evaluated(self._values, rows, run)
         else:
-            run.memo[self._given] = [tuple(self._pick(row)) for row in rows]
+            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(rows))
             found = await self._plan.all_rows(run)
-        for row, values in zip(rows, found, strict=True):
+        for row, values in zip(each(rows), found, strict=True):
             for test, value in zip(self._tests, values, strict=True):
                 if value is not True:
                     detail = self._shown(row, run) if test.sqlstate == "44000" else ""

@@ -18,7 +18,7 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_express
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.plan.partitions import MayHold
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import parts
+from shardforge.turns import each, parts
 
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
@@ -107,7 +107,7 @@ def _offset(expression: Expression, layout: Layout) -> int | None:
 
 async def evaluated(function: Function, rows: Sequence[Row], run: Run) -> list[Any]:
     """`function` of each row, waiting where it must."""
-    return [await evaluated_once(function, row, run) for row in rows]
+    return [await evaluated_once(function, row, run) for row in each(rows)]
 
 
 async def evaluated_once(function: Function, row: Row, run: Run) -> Any:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
+from itertools import islice
 from typing import Any
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
@@ -19,9 +21,9 @@ from shardforge.sql.execute.expressions import (
 from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Batches, Operator, chunks
-from shardforge.sql.execute.ordering import order_of
+from shardforge.sql.execute.ordering import order_of, put_in_order
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import breathe, bury, each, parts
+from shardforge.turns import breathe, each, parts
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000
@@ -74,28 +76,15 @@ def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row],
 
     def sort(rows: list[Row], ctx: Any) -> None:
         for function, transform, descending, nulls_first in reversed(passes):
-            values: list[Any] = []
-            by: list[Any] = values
-            order: list[int] = []
-            before: list[Row] = []
-            try:
-                for part in parts(rows):
-                    found = [function(row, ctx) for row in part]
-                    values += found if transform is None else [None if v is None else transform(v) for v in found]
-                if None in values:
-                    last = 0 if nulls_first != descending else 1
-                    by = []
-                    for some in parts(values):
-                        by += [(last,) if v is None else (1 - last, v) for v in some]
-                order = order_of(by, descending=descending)
-                before = list(each(rows))
-                place = 0
-                for places in parts(order):  # in portions: a million rows at once would take 100 ms
-                    rows[place : place + len(places)] = [before[at] for at in places]
-                    place += len(places)
-            finally:
-                for used in (values, by, order, before):
-                    bury(used)
+            by, has_null = Pile[Any](), False
+            for part in parts(rows):
+                found = [function(row, ctx) for row in part]
+                has_null = has_null or None in found
+                by += found if transform is None else [None if v is None else transform(v) for v in found]
+            if has_null:
+                last = 0 if nulls_first != descending else 1
+                by = Pile((last,) if v is None else (1 - last, v) for v in each(by))
+            put_in_order(rows, order_of(by, descending=descending))
 
     return sort
 
@@ -157,13 +146,12 @@ class Sort(Operator):
                     fresh.append((tuple([key(row, run) for key in keys]), number, row))
                     number += 1
                 breathe()
-                best = heapq.nsmallest(wanted, best + fresh, key=_key_and_number)
+                if len(best) == wanted:
+                    fresh = [item for item in fresh if best and item < best[-1]]
+                if fresh:  # no two have the same number, so rows are never compared
+                    best = list(islice(heapq.merge(each(best), sorted(fresh)), wanted))
                 await run.breathe(2 * len(batch))
         return [row for _, _, row in best]
-
-
-def _key_and_number(item: tuple[tuple[Any, ...], int, Row]) -> tuple[tuple[Any, ...], int]:
-    return item[:2]
 
 
 class Limit(Operator):

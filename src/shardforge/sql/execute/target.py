@@ -7,9 +7,11 @@ own: the row's protects them. Nor does a row whose key is a number that was draw
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from shardforge.chunks import Pile
+from shardforge.hashtables import distinct, key_set, table_for
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.constraints import RowRules, unique_violation
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
@@ -18,7 +20,7 @@ from shardforge.sql.execute.foreign_keys import ForeignKeys
 from shardforge.sql.execute.rowwriter import Entry, IndexWriter, RowWriter
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, triggers_of
 from shardforge.sql.plan.nodes import TableChange
-from shardforge.turns import WIDE_ROW, breathe
+from shardforge.turns import WIDE_ROW, breathe, each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
@@ -83,18 +85,20 @@ class Target:
         if self.keys.any:
             self.keys.inserted(zip(keys, rows, strict=True), run)
         if self.deferrable.any:
-            self.deferrable.changed((Changed(key, None, row) for key, row in zip(keys, rows, strict=True)), run)
+            self.deferrable.changed([Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         if self.triggers is not None:
             self.triggers.after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
 
-    async def taken(self, keys: Sequence[bytes], run: Run) -> dict[bytes, bytes]:
+    async def taken(self, keys: Sequence[bytes], run: Run) -> Mapping[bytes, bytes]:
         """Lock keys for writing; what is stored under those that exist."""
         transaction = run.transaction
         alone = transaction.lock_now(keys[0], LockStrength.UPDATE) if len(keys) == 1 else None
         if alone is not None:
             return {} if alone.value is None else {alone.key: alone.value}
         held = await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
-        return {lock.key: lock.value for lock in held if lock.value is not None}
+        found = table_for(len(held))
+        found.update((lock.key, lock.value) for lock in each(held) if lock.value is not None)
+        return found
 
     def conflict(self, row: Row, entry: Entry, run: Run) -> Exception:
         """The error for a unique index entry that is another row's."""
@@ -167,18 +171,17 @@ class Target:
 
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Rows whose key or index entries may change: everything old goes before anything new comes."""
-        removed: dict[bytes, bool] = {}
-        added: list[tuple[Entry, bytes, Row]] = []
-        new_keys: list[tuple[bytes, Row]] = []
-        in_place: list[tuple[bytes, Row]] = []
-        renamed: list[bytes] = []
+        removed = Pile[tuple[bytes, bool]]()
+        added = Pile[tuple[Entry, bytes, Row]]()
+        new_keys, in_place = Pile[tuple[bytes, Row]](), Pile[tuple[bytes, Row]]()
+        renamed = Pile[bytes]()
         for portion in portions(changes):
             for key, old, new in portion:
                 assert old is not None, "an update has both rows"
                 assert new is not None, "an update has both rows"
                 new_key = self.writer.row_key(new)
                 if new_key != key:
-                    removed[key] = True
+                    removed.append((key, True))
                     new_keys.append((new_key, new))
                 else:
                     in_place.append((key, new))
@@ -189,7 +192,7 @@ class Target:
                     if any(entry.unique for entry in before):
                         renamed.append(key)
                     stay = set(before).intersection(after) if new_key == key else ()
-                    removed.update((entry.key, entry.unique) for entry in before if entry not in stay)
+                    removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
                     added += [(entry, new_key, new) for entry in after if entry not in stay]
             await run.changed(len(portion))
         await self._replace(removed, added, new_keys, renamed, run)
@@ -200,26 +203,28 @@ class Target:
 
     async def _replace(
         self,
-        removed: dict[bytes, bool],
+        removed: list[tuple[bytes, bool]],
         added: list[tuple[Entry, bytes, Row]],
         new_keys: list[tuple[bytes, Row]],
         renamed: list[bytes],
         run: Run,
     ) -> None:
-        gone = renamed + [key for key, locked in removed.items() if locked]
-        wanted = [key for key, _ in new_keys] + [e.key for e, _, _ in added if e.unique]
-        taken = await self.taken(list(dict.fromkeys([*gone, *wanted])), run)
-        new: set[bytes] = set()
-        for key, row in new_keys:
-            if (taken.get(key) is not None and key not in removed) or key in new:
+        gone = key_set(key for key, locked in each(removed) if locked)
+        wanted = Pile(each(renamed))
+        wanted += (key for key, locked in each(removed) if locked)
+        wanted += (key for key, _ in each(new_keys))
+        wanted += (entry.key for entry, _, _ in each(added) if entry.unique)
+        taken, new = await self.taken(distinct(wanted), run), table_for(len(wanted))
+        for key, row in each(new_keys):
+            if (key in taken and key not in gone) or key in new:
                 raise unique_violation(self.change, self.writer, self.table.indexes[0], row, run)
-            new.add(key)
-        for entry, _, row in added:
+            new[key] = None
+        for entry, _, row in each(added):
             if entry.unique:
-                if (taken.get(entry.key) is not None and entry.key not in removed) or entry.key in new:
+                if (entry.key in taken and entry.key not in gone) or entry.key in new:
                     raise self.conflict(row, entry, run)
-                new.add(entry.key)
-        for gone_keys in portions(list(removed.items())):
+                new[entry.key] = None
+        for gone_keys in portions(removed):
             for key, locked in gone_keys:
                 run.delete(key, blind=not locked)
             await run.changed(len(gone_keys))
@@ -238,8 +243,7 @@ class Target:
         """Remove locked rows. A change with a new row: that goes to another partition, and foreign keys follow it."""
         writer = self.writer
         run.exec.usage.of(self.table.id).deleted += len(changes)
-        unique: list[bytes] = []
-        plain: list[bytes] = []
+        unique, plain = Pile[bytes](), Pile[bytes]()
         if writer.indexes:
             for portion in portions(changes):
                 for change in portion:
@@ -263,7 +267,7 @@ class Target:
         if self.keys.any:
             self.keys.deleted(changes, run)
         if self.deferrable.any or self.triggers is not None:
-            gone = [change if change.new is None else change._replace(new=None) for change in changes]
+            gone = Pile(change if change.new is None else change._replace(new=None) for change in each(changes))
             if self.deferrable.any:
                 self.deferrable.changed(gone, run)
             if self.triggers is not None:
@@ -284,7 +288,11 @@ class Target:
         """The rows to delete: those that no trigger keeps."""
         if self.triggers is None or not self.triggers.has_before(DELETE):
             return changes
-        return [change for change in changes if await self.triggers.before(DELETE, change.old, None, run) is not None]
+        gone = Pile[Changed]()
+        for change in each(changes):
+            if await self.triggers.before(DELETE, change.old, None, run) is not None:
+                gone.append(change)
+        return gone
 
     def changed_columns(self, assigned: frozenset[int]) -> frozenset[int]:
         """The columns that an update of these may change: all, where a trigger may."""

@@ -9,14 +9,16 @@ names. Source: PostgreSQL 15, src/backend/commands/trigger.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from shardforge.chunks import Pile
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.deferral import DeferredCheck
 from shardforge.sql.types.values import Record
+from shardforge.turns import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.target import Changed
@@ -44,7 +46,7 @@ class Event:
 class _Changes:
     """What a statement has changed so far, for the triggers that fire after it."""
 
-    rows: list[tuple[Record | None, Record | None]] = field(default_factory=list)
+    rows: list[tuple[Record | None, Record | None]] = field(default_factory=Pile)
     told: int = 0
     """Rows whose triggers have fired."""
 
@@ -145,7 +147,7 @@ class Triggers:
         return old if new is None else new
 
     def after(
-        self, operation: str, changes: Iterable[Changed], run: Run, columns: frozenset[int] | None = None
+        self, operation: str, changes: Sequence[Changed], run: Run, columns: frozenset[int] | None = None
     ) -> None:
         """Rows have been changed: their triggers fire when the statement has made all its changes."""
         firing = self._firing("a", operation, row=True, columns=columns)
@@ -161,13 +163,13 @@ class Triggers:
                 await self._tell(operation, firing, kept, later)
 
             run.after.append(tell)
-        kept.rows += [(self._record(change.old), self._record(change.new)) for change in changes]
+        kept.rows += ((self._record(change.old), self._record(change.new)) for change in each(changes))
 
     async def _tell(self, operation: str, firing: Sequence[Trigger], kept: _Changes, run: Run) -> None:
         deferral = run.exec.deferral
-        rows = kept.rows[kept.told :]
-        kept.told = len(kept.rows)
-        for old, new in rows:
+        untold, kept.told = range(kept.told, len(kept.rows)), len(kept.rows)
+        for number in each(untold):
+            old, new = kept.rows[number]
             for trigger in firing:
                 event = Event(operation, self._table, self._schema, old, new, kept.rows)
                 if deferral.deferred(trigger):

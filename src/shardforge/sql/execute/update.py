@@ -7,12 +7,14 @@ snapshot and no second try.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from shardforge.chunks import Pile
 from shardforge.endings import followed_by
 from shardforge.errors import QueryError
+from shardforge.hashtables import distinct, table_for
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.expressions import compile_expression
@@ -28,7 +30,7 @@ from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.target import Changed
 from shardforge.sql.execute.triggers import DELETE, UPDATE, Triggers
 from shardforge.sql.plan import nodes
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, each, parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -78,20 +80,22 @@ class LockedSource:
         """(row key, source row). Raises: Restart when a row has changed since the snapshot."""
         if self.scan is not None:
             return await self._known(self.scan, run)
-        found: dict[bytes, Row] = {}
-        for rows in portions(await self._source.all_rows(run)):
+        every = await self._source.all_rows(run)
+        found, keys = table_for(len(every)), Pile[bytes]()
+        for rows in portions(every):
             for row in self._not_written(rows, run):
-                found.setdefault(row[self._key], row)
+                if (key := row[self._key]) not in found:
+                    found[key] = row
+                    keys.append(key)
             await run.changed(len(rows))
-        keys = list(found)
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
-        for lock in held:
+        for lock in each(held):
             if lock.changed:
                 raise Restart
         self._check_untouched(keys, run)
         if self.met is not None:
-            await self.met.check(list(found.values()), run)
-        there: list[tuple[bytes, Row]] = []
+            await self.met.check(Pile(found[key] for key in each(keys)), run)
+        there = Pile[tuple[bytes, Row]]()
         for portion in portions(held):
             there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None]
             await run.changed(len(portion))
@@ -108,28 +112,34 @@ class LockedSource:
                 await change(portion, run)
             return len(found)
         few: dict[bytes, Row] = {}
-        keys: dict[bytes, None] = {}
+        keys = Pile[bytes]()
         batches = self._source.batches(run)
         await followed_by(self._lock_all(batches, run, keys, few), batches.aclose)
-        if len(few) == len(keys):
-            for portion in portions(list(few.items())):
-                await change(portion, run)
-            return len(few)
-        row_of = self._table.reader.row
-        for wanted in portions(list(keys)):
+        if len(keys) > BATCH_ROWS:
+            return await self._each_again(distinct(keys), self._table, run, change)
+        for portion in portions(list(few.items())):
+            await change(portion, run)
+        return len(few)
+
+    async def _each_again(
+        self, keys: Sequence[bytes], table: TableScanOperator, run: Run, change: ChangePortion
+    ) -> int:
+        """The same for rows that are locked already, and are read again."""
+        row_of = table.reader.row
+        for wanted in portions(keys):
             held = await run.transaction.lock(wanted, self._strength, WaitPolicy.BLOCK)
             again = [(lock.key, row_of(lock.key, lock.value)) for lock in held if lock.value is not None]
             await change(again, run)
         return len(keys)
 
     async def _lock_all(
-        self, batches: AsyncIterator[Sequence[Row]], run: Run, keys: dict[bytes, None], few: dict[bytes, Row]
+        self, batches: AsyncIterator[Sequence[Row]], run: Run, keys: list[bytes], few: dict[bytes, Row]
     ) -> None:
         """Lock the rows; `keys` gets the keys of all, and `few` also the rows, while they are few. Raises: Restart."""
         async for batch in batches:
             for rows in portions(batch):
                 there = await self._locked(rows, run)
-                keys.update(dict.fromkeys(there))
+                keys += there
                 few.update(there)
                 if len(keys) > BATCH_ROWS:
                     few.clear()
@@ -149,10 +159,10 @@ class LockedSource:
         written = run.written
         return [row for row in rows if row[self._key] not in written] if written else rows
 
-    def _check_untouched(self, keys: Iterable[bytes], run: Run) -> None:
+    def _check_untouched(self, keys: Collection[bytes], run: Run) -> None:
         """Raise 27000 when a function of the condition has changed a row."""
         if run.transaction.writes.hidden:
-            for key in keys:
+            for key in each(keys):
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
     async def _known(self, scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
@@ -163,7 +173,7 @@ class LockedSource:
         transaction, strength = run.transaction, self._strength
         alone = transaction.lock_now(keys[0], strength) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.BLOCK)
-        found = []
+        found = Pile[tuple[bytes, Row]]()
         for part in parts(held):
             for lock in part:
                 if lock.value is None:
@@ -224,7 +234,7 @@ class Update(Change):
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes: list[Changed] = []
+        changes = Pile[Changed]()
         if len(found) <= BATCH_ROWS:
             await self._complete(found, changes, run)
         else:
@@ -234,7 +244,8 @@ class Update(Change):
         await self.target.update(changes, self._assigned, run)
         if self._returning is None:
             return len(changes), []
-        combined = [new + source for (_, _, new), (_, source) in zip(changes, found, strict=True) if new is not None]
+        pairs = zip(each(changes), found, strict=True)
+        combined = Pile(new + source for (_, _, new), (_, source) in pairs if new is not None)
         return len(changes), await self._returning.rows(combined, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
@@ -273,8 +284,7 @@ class Update(Change):
         if self.acts:
             transaction.writes.hide()
         apart = self.acts or (triggers is not None and triggers.has_before(UPDATE))
-        changes: list[Changed] = []
-        combined: list[Row] = []
+        changes, combined = Pile[Changed](), Pile[Row]()
         for portion in portions(await self._source.rows(run)):
             for key, source in portion:
                 old, values = await self._assign(source, run)
@@ -330,14 +340,14 @@ class Delete(Change):
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes: list[Changed] = []
+        changes = Pile[Changed]()
         for portion in portions(found):
             changes += self._gone(portion)
             await run.changed(len(portion))
         await self.target.delete(changes, run)
         if self._returning is None:
             return len(changes), []
-        return len(changes), await self._returning.rows([source for _, source in found], run)
+        return len(changes), await self._returning.rows(Pile(source for _, source in each(found)), run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that nothing else depends on."""
@@ -346,19 +356,18 @@ class Delete(Change):
 
     async def _change_with_triggers(self, triggers: Triggers, run: Run) -> tuple[int, list[Row]]:
         await triggers.begin(run, (DELETE, None))
-        found = dict(await self._source.rows(run))
-        gone: list[Changed] = []
-        for portion in portions(self._gone(list(found.items()))):
-            for change in portion:
-                kept = await self.target.before_delete([change], run)
-                if kept:
+        gone, sources = Pile[Changed](), Pile[Row]()
+        for portion in portions(await self._source.rows(run)):
+            for change, (_, source) in zip(self._gone(portion), portion, strict=True):
+                if await self.target.before_delete([change], run):
                     check_untouched(change.key, run, "deleted")
-                gone += kept
+                    gone.append(change)
+                    sources.append(source)
             await run.changed(len(portion))
         await self.target.delete(gone, run)
         if self._returning is None or not gone:
             return len(gone), []
-        return len(gone), await self._returning.rows([found[change.key] for change in gone], run)
+        return len(gone), await self._returning.rows(sources, run)
 
     def _gone(self, found: Sequence[tuple[bytes, Row]]) -> list[Changed]:
         places = self._places

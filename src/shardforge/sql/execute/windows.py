@@ -25,7 +25,7 @@ from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.sorting import order_key, sorter
 from shardforge.sql.functions.window import Partition, window_function
-from shardforge.turns import breathe
+from shardforge.turns import ROWS, breathe, parts
 
 Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
 """(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""
@@ -39,12 +39,18 @@ class Peers:
         self.end = array("q")
         first, last, count = 0, None, 0
         for at, key in enumerate(keys):
+            if at % ROWS == ROWS - 1:
+                breathe()
             if at and key != last:
-                self.end.extend(repeat(at, at - first))
+                self._end_at(at)
                 first = at
             self.start.append(first)
             last, count = key, at + 1
-        self.end.extend(repeat(count, count - first))
+        self._end_at(count)
+
+    def _end_at(self, end: int) -> None:
+        for some in parts(range(len(self.end), end)):
+            self.end.extend(repeat(end, len(some)))
 
 
 class Window(Operator):
@@ -112,6 +118,7 @@ class Window(Operator):
                 if end != last:
                     for start in range(done, end, BATCH_ROWS):
                         state = compiled.add(state, rows[start : min(start + BATCH_ROWS, end)], run)
+                        breathe()
                     done, last = max(done, end), end
                     value = compiled.end(state, run)
                 yield value
@@ -126,6 +133,7 @@ class Window(Operator):
                     state = compiled.begin(run, run.account)
                     for start in range(0, len(frame), BATCH_ROWS):
                         state = compiled.add(state, [rows[i] for i in frame[start : start + BATCH_ROWS]], run)
+                        breathe()
                     remembered = (frame, compiled.end(state, run))
                 yield remembered[1]
 

@@ -17,9 +17,12 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cache, reduce
 from importlib import import_module
+from itertools import chain
 from pkgutil import iter_modules
 from typing import Any, Final, TypeAlias
 
+from shardforge import copies
+from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions import bits, money
 from shardforge.sql.functions.comparison import nan_larger, nan_smaller
@@ -32,6 +35,7 @@ from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
+from shardforge.turns import each
 
 
 @dataclass(slots=True, frozen=True)
@@ -286,27 +290,33 @@ implements_aggregate("bit_xor")(_bitwise(operator.xor, bits.bit_xor))
 @implements_aggregate("string_agg")
 def _string_agg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
     del result_type
-    empty: Any = b"" if arg_types[0] == oids.BYTEA else ""
+    joined: Callable[[list[Any]], Any] = _bytes_of if arg_types[0] == oids.BYTEA else _text_of
 
     def step(state: list[Any] | None, value: Any, delimiter: Any) -> list[Any] | None:
         if value is None:
             return state
         if state is None:
-            return [value]
+            return Pile((value,))
         if delimiter is not None:
             state.append(delimiter)
         state.append(value)
         return state
 
-    return AggregateImplementation(
-        _nothing, step, lambda state: None if state is None else empty.join(state), strict=False
-    )
+    return AggregateImplementation(_nothing, step, lambda state: None if state is None else joined(state), strict=False)
+
+
+def _text_of(pieces: list[str]) -> str:
+    return copies.enclosed("", pieces, "", "")
+
+
+def _bytes_of(pieces: list[bytes]) -> bytes:
+    return copies.joined([copies.joined(some) for some in copies.slices(pieces, copies.TEXTS)])
 
 
 def append(state: list[Any] | None, value: Any) -> list[Any]:
     """Collect the input in a list; None before the first row."""
     if state is None:
-        return [value]
+        return Pile((value,))
     state.append(value)
     return state
 
@@ -323,7 +333,7 @@ def _collected(arg_types: tuple[int, ...], result_type: int) -> AggregateImpleme
         state.append(values)
         return state
 
-    return AggregateImplementation(list, step, tuple, strict=False)
+    return AggregateImplementation(Pile, step, frozen, strict=False)
 
 
 @implements_aggregate("array_agg")
@@ -341,8 +351,7 @@ def _stacked(state: list[Array | None] | None) -> Array | None:
     if state is None:
         return None
     first = state[0]
-    elements: list[Any] = []
-    for item in state:
+    for item in each(state):
         if item is None:
             raise QueryError("cannot accumulate null arrays", "22004")
         if not item.dims:
@@ -350,8 +359,8 @@ def _stacked(state: list[Array | None] | None) -> Array | None:
         assert first is not None, "tested above"
         if item.dims != first.dims:
             raise QueryError("cannot accumulate arrays of different dimensionality", "2202E")
-        elements += item.elements
     assert first is not None, "tested above"
+    elements = chain.from_iterable(item.elements for item in state if item is not None)
     return Array(elements, (len(state), *first.dims), (1, *first.lower))
 
 

@@ -6,17 +6,18 @@ overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.hashtables import key_set
 from shardforge.sql.functions.comparison import ordered, three_way
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.values import Array
-from shardforge.turns import each, parts
+from shardforge.turns import each
 
 Key = Callable[[Any], Any]
 
@@ -70,19 +71,23 @@ def array_smaller(arg_types: tuple[int, ...], _result_type: int) -> Callable[...
     return lambda a, b: a if _order(key, a, b) < 0 else b
 
 
-def _keys(key: Key, array: Array) -> set[Any]:
-    return {key(item) for part in parts(array.elements) for item in part if item is not None}
+def _keys(key: Key, array: Array) -> Iterator[Any]:
+    return (key(item) for item in each(array.elements) if item is not None)
 
 
 def _has_all(key: Key, array: Array, wanted: Array) -> bool:
     """Whether each element of `wanted` is in the array."""
     if None in wanted.elements:
         return False
-    missing = _keys(key, wanted)
-    for part in parts(array.elements):
-        if missing:
-            missing.difference_update([key(item) for item in part if item is not None])
-    return not missing
+    missing = key_set(_keys(key, wanted))
+    left = len(missing)
+    for found in _keys(key, array) if left else ():
+        if found in missing:
+            del missing[found]
+            left -= 1
+            if not left:
+                break
+    return not left
 
 
 @implements("arraycontains", typed=True)
@@ -106,7 +111,7 @@ def array_overlap(arg_types: tuple[int, ...], _result_type: int) -> Callable[...
 
     def call(a: Array, b: Array) -> bool:
         few, many = (a, b) if len(a.elements) < len(b.elements) else (b, a)
-        return not _keys(key, few).isdisjoint(key(item) for item in each(many.elements) if item is not None)
+        return any(map(key_set(_keys(key, few)).__contains__, _keys(key, many)))
 
     return call
 

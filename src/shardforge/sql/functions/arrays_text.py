@@ -10,24 +10,18 @@ from itertools import chain
 from typing import Any
 
 from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array
-from shardforge.turns import bury, each, parts
+from shardforge.turns import each
 
 
 def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: str | None) -> str:
     write = types.output_function(element, ctx.settings)
-    texts: list[str] = []
-    for part in parts(array.elements):
-        if null is None:
-            texts += [write(item) for item in part if item is not None]
-        else:
-            texts += [null if item is None else write(item) for item in part]
-    found = copies.enclosed("", texts, separator, "")
-    bury(texts)
-    return found
+    items = (item for item in each(array.elements) if item is not None or null is not None)
+    return copies.enclosed("", frozen(null or "" if item is None else write(item) for item in items), separator, "")
 
 
 @implements("array_to_text", context=True, typed=True)

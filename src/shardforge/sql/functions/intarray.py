@@ -5,12 +5,13 @@ Source: PostgreSQL 15, contrib/intarray/_int_op.c.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from itertools import groupby
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, groupby
 from typing import Any
 
 from shardforge.chunks import frozen, in_a_row
 from shardforge.errors import QueryError
+from shardforge.hashtables import key_set
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.query_int import query_tree
 from shardforge.sql.types.values import Array, in_order
@@ -21,7 +22,7 @@ def _has_nulls() -> QueryError:
     return QueryError("array must not contain nulls", "22004")
 
 
-def _members(array: Array) -> frozenset[int]:
+def _members(array: Array) -> Collection[int]:
     """Raises: 22004."""
     found = array.members(None)
     if None in found:
@@ -40,15 +41,29 @@ def _sorted(numbers: Collection[int], *, descending: bool = False) -> Sequence[i
     return frozen(in_order(numbers, None, descending))
 
 
-implements("_int_contains")(lambda one, other: _members(one) >= _members(other))
-implements("_int_contained")(lambda one, other: _members(one) <= _members(other))
-implements("_int_overlap")(lambda one, other: not _members(one).isdisjoint(_members(other)))
+def _among(one: Array, other: Array, *, wanted: bool = True) -> Iterator[int]:
+    """The numbers of one array that are in the other, or those that are not. Raises: 22004."""
+    theirs = _members(other)
+    return (number for number in _items(one) if (number in theirs) is wanted)
+
+
+def _none(numbers: Iterator[int]) -> bool:
+    return next(numbers, None) is None
+
+
+def _as_set(numbers: Iterable[int]) -> Array:
+    return Array(_sorted(key_set(numbers)))
+
+
+implements("_int_contains")(lambda one, other: _none(_among(other, one, wanted=False)))
+implements("_int_contained")(lambda one, other: _none(_among(one, other, wanted=False)))
+implements("_int_overlap")(lambda one, other: not _none(_among(one, other)))
 implements("_int_same")(lambda one, other: _sorted(_items(one)) == _sorted(_items(other)))
 implements("_int_different")(lambda one, other: _sorted(_items(one)) != _sorted(_items(other)))
-implements("_int_union")(lambda one, other: Array(_sorted(_members(one) | _members(other))))
-implements("_int_inter")(lambda one, other: Array(_sorted(_members(one) & _members(other))))
-implements("intset_subtract")(lambda one, other: Array(_sorted(_members(one) - _members(other))))
-implements("intset_union_elem")(lambda array, number: Array(_sorted(_members(array) | {number})))
+implements("_int_union")(lambda one, other: _as_set(chain(_items(one), _items(other))))
+implements("_int_inter")(lambda one, other: _as_set(_among(one, other)))
+implements("intset_subtract")(lambda one, other: _as_set(_among(one, other, wanted=False)))
+implements("intset_union_elem")(lambda array, number: _as_set(chain(_items(array), (number,))))
 implements("intset")(lambda number: Array((number,)))
 implements("icount")(len)
 implements("intarray_push_elem")(lambda array, number: Array(in_a_row(_items(array), (number,))))
@@ -95,7 +110,7 @@ def subarray(array: Array, start: int, length: int = 0) -> Array:
     return Array(items[max(first, 0) : max(end, 0)])
 
 
-def _holds(tree: tuple[Any, ...], numbers: frozenset[int]) -> bool:
+def _holds(tree: tuple[Any, ...], numbers: Collection[int]) -> bool:
     sign = tree[0]
     if sign == "word":
         return int(tree[1]) in numbers

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from itertools import groupby
 from typing import Any
 
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates import (
     AggregateImplementation,
@@ -21,6 +22,7 @@ from shardforge.sql.functions.aggregates import (
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
+from shardforge.turns import each
 
 Pick = Callable[[list[Any], float], Any]
 
@@ -65,9 +67,7 @@ def _percentile(pick: Pick, direct_type: int) -> AggregateImplementation:
     def final_many(values: list[Any] | None, fractions: Array | None) -> Any:
         if fractions is None or not values:
             return None
-        picked = tuple(
-            None if fraction is None else pick(values, _checked(fraction)) for fraction in fractions.elements
-        )
+        picked = (None if fraction is None else pick(values, _checked(fraction)) for fraction in fractions.elements)
         return Array(picked, fractions.dims, fractions.lower)
 
     return AggregateImplementation(
@@ -95,8 +95,8 @@ def _mode(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementati
 
     def final(values: list[Any] | None) -> Any:
         best, best_count = None, 0
-        for _, group in groupby(values or (), key):
-            members = list(group)
+        for _, group in groupby(each(values or ()), key):
+            members = frozen(group)
             if len(members) > best_count:
                 best, best_count = members[0], len(members)
         return best

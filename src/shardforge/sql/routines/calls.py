@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from shardforge.chunks import frozen
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.sql.bind import BindEnvironment, polymorphic
 from shardforge.sql.bind.environment import Variables
@@ -45,6 +46,7 @@ from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Record
+from shardforge.turns import each
 
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""
@@ -255,7 +257,7 @@ class Routines:
             found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
         if body.result == oids.VOID:
             return "" if [column.type for column in found.columns] == [oids.VOID] else None
-        rows = [_sql_result(frame, found, row) for row in found.rows]
+        rows = frozen(_sql_result(frame, found, row) for row in each(found.rows))
         if body.returns_set:
             return rows
         return rows[0] if rows else None

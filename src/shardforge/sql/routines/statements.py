@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from shardforge.chunks import Pile, frozen
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.sql.bind.pathways import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
@@ -22,6 +23,7 @@ from shardforge.sql.routines.raising import do_assert, do_diagnostics, do_raise
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Record
+from shardforge.turns import each
 
 PART: Final = "\0part"
 """The name of a block's savepoint, which no statement can write."""
@@ -263,13 +265,14 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
             fields = enumerate(zip(row.names, row.types, strict=True))
             columns = tuple(OutputColumn(ColumnId(place), name, type_oid) for place, (name, type_oid) in fields)
             return await _each(frame, statement, columns, array.elements)
-        return await _each(frame, statement, _one_column(element), [(item,) for item in array.elements])
+        return await _each(frame, statement, _one_column(element), frozen(zip(array.elements)))
     inner = dims[len(dims) - depth :]
     size = 1
     for length in inner:
         size *= length
-    parts = [Array(array.elements[at : at + size], inner) for at in range(0, len(array.elements), size)]
-    return await _each(frame, statement, _one_column(array_type), [(part,) for part in parts])
+    starts = each(range(0, len(array.elements), size))
+    slices = frozen((Array(array.elements[at : at + size], inner),) for at in starts)
+    return await _each(frame, statement, _one_column(array_type), slices)
 
 
 def _one_column(type_oid: int) -> tuple[OutputColumn, ...]:
@@ -350,8 +353,8 @@ def result_rows(frame: Frame, found: Rows) -> list[Any]:
     if problem:
         raise QueryError("structure of query does not match function result type", "42804", detail=problem)
     if not body.fields:
-        return [row[0] for row in found.rows]
-    return [_typed(frame, row) for row in found.rows]
+        return Pile(row[0] for row in each(found.rows))
+    return Pile(_typed(frame, row) for row in each(found.rows))
 
 
 # ---- SQL -----------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
@@ -74,8 +75,8 @@ def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
         event.schema,
         len(arguments),
         Array(arguments, (len(arguments),), (0,)) if arguments else Array(()),
-        [old for old, _ in event.rows] if trigger.old_table else None,
-        [new for _, new in event.rows] if trigger.new_table else None,
+        frozen(old for old, _ in event.rows) if trigger.old_table else None,
+        frozen(new for _, new in event.rows) if trigger.new_table else None,
     ]
 
 

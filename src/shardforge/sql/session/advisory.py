@@ -11,12 +11,13 @@ Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 
 from __future__ import annotations
 
+import asyncio
 import struct
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
+from shardforge.turns import ROWS, each
 from shardforge.txn.locks import LockStrength, LockTable
 
 if TYPE_CHECKING:
@@ -82,12 +83,10 @@ class SessionLocks:
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
 
-    def held(self) -> Iterator[tuple[bytes, bool]]:
-        """(key, shared) of what is held."""
-        for key, holds in self._held.items():
-            for shared in (True, False):
-                if holds.holds(shared=shared):
-                    yield key, shared
+    def modes(self, key: bytes) -> list[bool]:
+        """In which ways a key is held: shared (True), exclusively, or both."""
+        holds = self._held.get(key)
+        return [shared for shared in (True, False) if holds is not None and holds.holds(shared=shared)]
 
     @property
     def outlast_transaction(self) -> bool:
@@ -161,7 +160,8 @@ class SessionLocks:
 
     def release_all(self) -> None:
         """Give back all locks of the session; its transaction keeps its own."""
-        for key, holds in list(self._held.items()):
+        for key in each(list(self._held)):
+            holds = self._held[key]
             holds.counts = {True: 0, False: 0}
             self._relax(key, holds)
 
@@ -169,17 +169,21 @@ class SessionLocks:
         """Where a savepoint is."""
         return len(self.transactional)
 
-    def rollback_to(self, mark: int) -> None:
-        """Give back what the transaction has taken since a savepoint."""
+    async def rollback_to(self, mark: int) -> None:
+        """Give back what the transaction has taken since a savepoint; 0: all. No cancellation keeps any of it."""
+        try:
+            while len(self.transactional) > mark + ROWS:
+                self._give_back(len(self.transactional) - ROWS)
+                await asyncio.sleep(0)
+        finally:
+            self._give_back(mark)
+
+    def _give_back(self, mark: int) -> None:
         while len(self.transactional) > mark:
             key, shared = self.transactional.pop()
             holds = self._held[key]
             holds.transactional.discard(shared)
             self._relax(key, holds)
-
-    def transaction_ended(self) -> None:
-        """Give back what the transaction has taken."""
-        self.rollback_to(0)
 
     def close(self) -> None:
         """The session ends, after its transaction."""

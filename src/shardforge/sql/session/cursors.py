@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
@@ -15,7 +16,7 @@ from shardforge.sql.execute.spill import SpillFile
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.prepared import Prepared
-from shardforge.turns import paced
+from shardforge.turns import breathe, paced
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -80,13 +81,13 @@ class RowSource:
         """Up to `count` rows (all for 0); fewer means that there are no more."""
         if self._failure is not None:
             raise self._failure
-        rows = self._rest
+        rows = Pile(self._rest)
         while not self.exhausted and (count == 0 or len(rows) < count):
             batch = await self._next()
             if batch is None:
                 self.exhausted = True
             else:
-                rows = rows + batch
+                rows += batch
         if count == 0 or len(rows) <= count:
             self._rest = []
             return rows
@@ -122,7 +123,7 @@ class Cursor:
         self.hold = hold
         self.scroll = scroll
         self._source = source
-        self._rows: list[Row] = []
+        self._rows: list[Row] = Pile()
         self._passed = 0
         """So many rows came before `_rows`, and are not kept."""
         self._position = 0
@@ -175,6 +176,7 @@ class Cursor:
         self._require_scroll()
         rows: list[Row] = []
         while count is None or len(rows) < count:
+            breathe()
             row = await self._row(self._position - 1)
             self._position = max(self._position - 1, 0)
             if row is None:

@@ -34,13 +34,13 @@ def row_locks(instance: Instance, *snapshots: CatalogSnapshot) -> Iterator[RowLo
 
 def advisory_locks(instance: Instance) -> Iterator[AdvisoryLock]:
     """Every advisory lock and waiter."""
-    for session in instance.sessions.values():
-        for key, shared in session.advisory.held():
-            yield AdvisoryLock(session.process_id, *Tag.unpack(key), shared, granted=True)
     for key, number, strength, granted in instance.advisory.entries():
+        session = instance.sessions.get(-number)
         if not granted:
-            shared = strength is not LockStrength.UPDATE
-            yield AdvisoryLock(-number, *Tag.unpack(key), shared, granted=False)
+            yield AdvisoryLock(-number, *Tag.unpack(key), strength is not LockStrength.UPDATE, granted=False)
+        elif session is not None:
+            for shared in session.advisory.modes(key):
+                yield AdvisoryLock(-number, *Tag.unpack(key), shared, granted=True)
 
 
 def blocking_pids(instance: Instance, pid: int) -> list[int]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from shardforge.errors import TransactionError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.deferral import DeferralMark
+from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
     from shardforge.sql.session.cursors import Cursor
@@ -86,12 +87,12 @@ class Savepoints:
         session, savepoint = self._session, self._all[offset]
         transaction = session.open_transaction
         assert transaction is not None, "a savepoint begins one"
-        transaction.rollback_to(savepoint.mark)
+        del self._all[offset + 1 :]
+        await in_turns(transaction.rollback_to, savepoint.mark)  # if it is cancelled, the block fails
         self._restore(savepoint)
-        session.advisory.rollback_to(savepoint.advisory)
         session.large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
-        del self._all[offset + 1 :]
+        await session.advisory.rollback_to(savepoint.advisory)
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any
 
+from shardforge.chunks import Pile
 from shardforge.endings import followed_by, undone_by
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.sql.bind.environment import Variables
@@ -57,7 +58,7 @@ from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.sql.session.statements import prepare_statement
 from shardforge.sql.session.table_use import locked
-from shardforge.turns import paced
+from shardforge.turns import in_turns, paced
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 
@@ -394,18 +395,18 @@ class Session:
         self.settings.end_transaction(committed=committed)
         if self._context is not None:
             self._context.transaction_ended()
+        self.adopt_transaction_defaults()
+        if self.advisory.transactional:
+            await self.advisory.rollback_to(0)
         if self.cursors:
             for cursor in [c for c in self.cursors.values() if not (c.hold and committed)]:
                 await cursor.close()
                 del self.cursors[cursor.name]
-        self.adopt_transaction_defaults()
 
     def _unlock(self) -> None:
-        """Give back the tables and numbers that the transaction has locked, and close its large objects."""
+        """Give back the tables that the transaction has locked, and close its large objects."""
         if self.lock_owner.held:
             self.instance.catalog.locks.release_all(self.lock_owner)
-        if self.advisory.transactional:
-            self.advisory.transaction_ended()
         if self.large_objects.opened:
             self.large_objects.close_since(frozenset())
 
@@ -435,6 +436,7 @@ class Session:
             await transaction.rollback()
             self.instance.telemetry.rolled_back(self.database)
         self._unlock()
+        await self.advisory.rollback_to(0)
 
     # ------------------------------------------------------------ running
 
@@ -564,7 +566,7 @@ class Session:
         """All rows of an outcome, and its command tag."""
         if outcome.batches is None:
             return outcome.rows or [], outcome.tag or ""
-        rows = [row async for batch in outcome.batches for row in batch]
+        rows: list[Row] = Pile([row async for batch in outcome.batches for row in batch])
         return rows, outcome.complete(len(rows))
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
@@ -593,3 +595,4 @@ class Session:
             leaving.callback(self.instance.remove, self)
             leaving.callback(self.advisory.close)
             leaving.callback(self.channels.close)
+            await in_turns(self.advisory.release_all)

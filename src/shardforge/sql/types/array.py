@@ -16,7 +16,7 @@ from math import prod
 from typing import Any
 
 from shardforge import copies
-from shardforge.chunks import CHUNK, frozen
+from shardforge.chunks import CHUNK, Pile, frozen
 from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.sql.types.base import (
@@ -32,7 +32,7 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, bury, each, parts
+from shardforge.turns import breathe, each, parts
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
@@ -85,7 +85,7 @@ class _Reader:
         self.text = text
         self.delimiter = delimiter
         self.at = start
-        self.elements: list[str | None] = []
+        self.elements = Pile[str | None]()
         self.dims: list[int] = []
 
     def fail(self, detail: str) -> QueryError:
@@ -264,7 +264,6 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
         raise _malformed(text, _MISMATCH)
     check_size(dims)
     elements = frozen(None if item is None else element(item) for item in each(reader.elements))
-    bury(reader.elements)
     return Array(elements, dims, tuple(lower for lower, _ in bounds) if bounds else None)
 
 
@@ -286,7 +285,7 @@ def in_quotes(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def nested(items: list[Any], dims: Sequence[int], join: Callable[[list[Any]], Any]) -> Any:
+def nested(items: Sequence[Any], dims: Sequence[int], join: Callable[[Any], Any]) -> Any:
     """Folds row-major `items` by dimension, innermost first, with `join`."""
     for size in reversed(dims[1:]):
         items = [join(items[i : i + size]) for i in each(range(0, len(items), size))]
@@ -297,9 +296,8 @@ def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
     """The text form, each element written with `element`."""
     if not value.elements:  # an empty oidvector has a dimension
         return "{}"
-    texts = ["NULL" if item is None else quote_element(element(item), delimiter) for item in each(value.elements)]
+    texts = frozen("NULL" if item is None else quote_element(element(item), delimiter) for item in each(value.elements))
     body: str = nested(texts, value.dims, lambda items: copies.enclosed("{", items, delimiter, "}"))
-    bury(texts)
     if any(bound != 1 for bound in value.lower):
         return copies.enclosed(dimensions_text(value) + "=", [body], "", "")
     return body

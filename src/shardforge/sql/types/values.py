@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.chunks import frozen
 from shardforge.copies import STRETCH
+from shardforge.hashtables import key_set
 from shardforge.storage import valuecodec
 from shardforge.turns import ROWS, breathe, bury, bury_tree, each
 
@@ -58,9 +59,9 @@ class Record(tuple[Any, ...]):
         return Record, (tuple(self), self.types, self.names)
 
 
-def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> frozenset[Any]:
+def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> Collection[Any]:
     """Values as a set in which those are equal that are equal in SQL."""
-    return frozenset(values if key is None else [None if value is None else key(value) for value in values])
+    return key_set(values if key is None else (None if value is None else key(value) for value in values))
 
 
 def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descending: bool = False) -> Iterable[Any]:
@@ -91,9 +92,9 @@ class Array:
             dims = (len(self.elements),) if self.elements else ()
         self.dims = dims
         self.lower = (1,) * len(dims) if lower is None else lower
-        self._members: tuple[Callable[[Any], Any] | None, frozenset[Any]] | None = None
+        self._members: tuple[Callable[[Any], Any] | None, Collection[Any]] | None = None
 
-    def members(self, key: Callable[[Any], Any] | None) -> frozenset[Any]:
+    def members(self, key: Callable[[Any], Any] | None) -> Collection[Any]:
         """The elements by the `sort_key` of their type, None for NULL. They are kept."""
         known = self._members
         if known is None or known[0] is not key:

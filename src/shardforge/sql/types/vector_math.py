@@ -15,7 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.types.oids import VECTOR
 from shardforge.sql.types.registry import apply_typmod
 from shardforge.sql.types.values import Array
-from shardforge.sql.types.vector import data_error, numbers_of, order_of, vector_of
+from shardforge.sql.types.vector import DIMENSIONS_MAX, data_error, numbers_of, order_of, vector_of
 
 
 def _pair(left: bytes, right: bytes) -> tuple[Any, Any]:
@@ -122,7 +122,8 @@ def array_to_vector(value: Array, typmod: int, explicit: bool) -> Any:
         raise data_error("array must be 1-D")
     if None in value.elements:
         raise QueryError("array must not contain nulls", "22004")
-    return apply_typmod(VECTOR, typmod, vector_of([float(item) for item in value.elements]), explicit)
+    numbers = [float(item) for item in value.elements[: DIMENSIONS_MAX + 1]]  # one more is refused as many more are
+    return apply_typmod(VECTOR, typmod, vector_of(numbers), explicit)
 
 
 def vector_to_float4(value: bytes, typmod: int, explicit: bool) -> Array:

@@ -1,0 +1,103 @@
+"""Dictionaries of millions of keys that do not keep the event loop (`turns`). PURE.
+
+A dictionary that is full moves all its keys in one call, and it is freed in one: 150 ms each for two million keys. So
+whoever fills one asks for room now and then, and gets many small dictionaries in the place of a large one.
+
+    table = roomy(table)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, MutableMapping
+from functools import cache
+from itertools import chain, islice
+from math import log2
+from typing import Any, Final, TypeVar
+
+from shardforge.chunks import Pile
+from shardforge.turns import ROWS, breathe, bury, each
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+KEYS_MAX: Final = 80_000
+"""Of one dictionary. It would move them at 87,382."""
+PARTS: Final = 256
+SLOTS: Final = 16_381
+"""A prime, because the hash of an integer is the integer."""
+
+
+@cache
+def _owners() -> list[int]:
+    """The part of each slot. The last part has twice as many slots as the first, so they are full one after another."""
+    return [int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOTS)]
+
+
+class Divided(MutableMapping[K, V]):
+    """Dictionaries among which keys are divided by their hashes."""
+
+    __slots__ = ("_parts", "_slots")
+
+    def __init__(self, items: Collection[tuple[K, V]]) -> None:
+        self._parts: list[dict[K, V]] = [{} for _ in range(PARTS)]
+        self._slots = [self._parts[owner] for owner in _owners()]
+        for key, value in each(items):
+            self[key] = value
+
+    def __del__(self) -> None:
+        bury(self._parts.copy(), weight=len(self) // PARTS + 1)  # a copy: an iterator may still go over the list
+
+    def __len__(self) -> int:
+        return sum(map(len, self._parts))
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._slots[hash(key) % SLOTS]
+
+    def __getitem__(self, key: K) -> V:
+        return self._slots[hash(key) % SLOTS][key]
+
+    def get(self, key: K, default: Any = None) -> Any:
+        """As a dictionary's."""
+        return self._slots[hash(key) % SLOTS].get(key, default)
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._slots[hash(key) % SLOTS][key] = value
+
+    def __delitem__(self, key: K) -> None:
+        del self._slots[hash(key) % SLOTS][key]
+
+    def __iter__(self) -> Iterator[K]:
+        return chain.from_iterable(map(each, self._parts))
+
+
+def roomy(table: MutableMapping[K, V]) -> MutableMapping[K, V]:
+    """The table, or one with the same items in another order, so that some thousand keys can be added quickly."""
+    return Divided(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
+
+
+def table_for(count: int) -> MutableMapping[Any, Any]:
+    """An empty table that will get about so many keys."""
+    return {} if count <= KEYS_MAX else Divided(())
+
+
+def distinct(keys: Collection[K]) -> list[K]:
+    """`list(dict.fromkeys(keys))`."""
+    if len(keys) <= ROWS:
+        return list(dict.fromkeys(keys))
+    seen, found = table_for(len(keys)), Pile[K]()
+    for key in each(keys):
+        if key not in seen:
+            seen[key] = None
+            found.append(key)
+    return found
+
+
+def key_set(keys: Iterable[K]) -> MutableMapping[K, None]:
+    """`set(keys)`, with a breath now and then."""
+    left = iter(keys)
+    found: MutableMapping[K, None] = dict.fromkeys(islice(left, ROWS))
+    while some := dict.fromkeys(islice(left, ROWS)):
+        found.update(some)
+        found = roomy(found)
+        breathe()
+    return found

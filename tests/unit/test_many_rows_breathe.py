@@ -1,0 +1,95 @@
+"""No statement goes over all its rows in one turn. Lines of Python are counted, whatever time they take."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from shardforge.keys import prefix_end
+from tests.breaths import loops_without_breath
+from tests.inprocess import failure, run, running_node, session_of
+
+pytestmark = pytest.mark.interpreted  # a compiled module has no lines
+
+ROWS = 4_321
+"""More than any portion has, and no multiple of one."""
+TRIGGER = (
+    "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL;END $$; "
+    "CREATE TRIGGER a AFTER DELETE ON t REFERENCING OLD TABLE o EXECUTE FUNCTION f()"
+)
+PARENTS = "CREATE TABLE p (k int PRIMARY KEY); INSERT INTO p VALUES (0); "
+CHILDREN = PARENTS + "ALTER TABLE t ADD FOREIGN KEY (k) REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE"
+
+CASES = {
+    "window": ("", "SELECT max(r) FROM (SELECT count(*) OVER (ORDER BY id GROUPS 1 PRECEDING) AS r FROM t) x"),
+    "range": ("", "SELECT max(r) FROM (SELECT min(id) OVER (ORDER BY id RANGE 0 PRECEDING) AS r FROM t) x"),
+    "one row with all partners": ("", "SELECT count(*) FROM (SELECT 0 AS k) a FULL JOIN t ON a.k = t.k"),
+    "rows without a partner": ("", "SELECT count(*) FROM (SELECT 1 AS k) a FULL JOIN t ON a.k = t.k"),
+    "NOT IN": ("", "SELECT 0 NOT IN (SELECT id FROM t)"),
+    "row locks": ("", "SELECT count(*) FROM (SELECT * FROM t FOR UPDATE) x"),
+    "advisory locks": ("", "SELECT count(pg_advisory_xact_lock(id)) FROM t"),
+    "pg_locks": ("BEGIN; UPDATE t SET k = 1", "SELECT count(*) FROM pg_locks"),
+    "keys that change": ("", "WITH u AS (UPDATE t SET id = id + 1 RETURNING id) SELECT count(*) FROM u"),
+    "ON UPDATE CASCADE": (CHILDREN, "UPDATE p SET k = 1"),
+    "ON DELETE CASCADE": (CHILDREN, "DELETE FROM p"),
+    "triggers": (TRIGGER, "DELETE FROM t"),
+    "deleted rows": ("DELETE FROM t", "SELECT * FROM t ORDER BY id LIMIT 1"),
+    "own writes": ("BEGIN; UPDATE t SET k = 1", "SELECT sum(k) FROM (SELECT k FROM t ORDER BY id) x"),
+    "ROLLBACK TO": ("BEGIN; SAVEPOINT a; UPDATE t SET k = 1", "ROLLBACK TO a"),
+    "ROLLBACK": ("BEGIN; UPDATE t SET k = 1", "ROLLBACK"),
+    "what was read": ("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(k) FROM t; DELETE FROM t WHERE id = 1", "COMMIT"),
+}  # fmt: skip
+
+
+async def filled(node, statements=""):
+    session = session_of(node)
+    await run(session, "SET shardforge.columnar = off")
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
+    await run(session, f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g")
+    for statement in filter(None, statements.split("; ")):
+        await run(session, statement)
+    while node.metrics()["commit_marks"]:  # noqa: ASYNC110 - another task's figure
+        await asyncio.sleep(0)
+    return session
+
+
+@pytest.mark.parametrize("name", CASES)
+async def test_no_loop_goes_over_all_rows(name):
+    before, statement = CASES[name]
+    async with running_node() as node:
+        session = await filled(node, before)
+        assert await loops_without_breath(run(session, statement), ROWS) == []
+
+
+async def test_a_loop_without_a_breath_is_found():
+    async def work():
+        for number in range(ROWS):
+            prefix_end(b"%d" % number)
+
+    assert await loops_without_breath(work(), ROWS)
+
+
+@pytest.mark.parametrize("changed", [1, ROWS])
+async def test_a_change_at_either_end_of_what_was_read_is_noticed(changed):
+    async with running_node() as node:
+        session = await filled(
+            node, "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(k) FROM t; INSERT INTO t VALUES (0)"
+        )
+        await run(session_of(node), f"UPDATE t SET k = 1 WHERE id = {changed}")
+        assert (await failure(session, "COMMIT")).sqlstate == "40001"
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+async def test_a_scan_sees_each_of_many_own_writes_once(order):
+    async with running_node() as node:
+        session = await filled(node, "BEGIN; UPDATE t SET k = id; DELETE FROM t WHERE id % 1000 = 0")
+        expected = sorted(((n, n) for n in range(1, ROWS + 1) if n % 1000), reverse=order == "DESC")
+        assert await run(session, f"SELECT * FROM t ORDER BY id {order}") == expected
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+async def test_many_locks_are_free_when_the_transaction_has_ended(end):
+    async with running_node() as node:
+        await filled(node, f"BEGIN; SELECT pg_advisory_xact_lock(id) FROM t FOR UPDATE; {end}")
+        assert (node.metrics()["locks_held"], len(node.instance.advisory)) == (0, 0)
