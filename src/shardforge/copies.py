@@ -15,9 +15,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
-from shardforge.turns import breathe, on_thread
+from shardforge.turns import breathe, each, on_thread
 
 PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""
@@ -27,6 +28,7 @@ STRETCH: Final = 1 << 13
 """So many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
 """So many short texts are joined at once."""
+_SPACES: Final = "".join(filter(str.isspace, map(chr, range(0x3001))))
 
 
 def joined(pieces: Sequence[bytes]) -> bytes:
@@ -78,13 +80,13 @@ def part(data: bytes, start: int, end: int) -> bytes:
     return joined(pieces)
 
 
-def encoded(text: str) -> bytes:
+def encoded(text: str, errors: str = "strict") -> bytes:
     """`text.encode()`. Raises: UnicodeEncodeError, whose `object` is a piece of the text."""
     if len(text) <= PIECE:
-        return text.encode()
+        return text.encode("utf-8", errors)
     pieces: list[bytes] = []
     for at in range(0, len(text), PIECE):
-        pieces.append(text[at : at + PIECE].encode())
+        pieces.append(text[at : at + PIECE].encode("utf-8", errors))
         breathe()
     return joined(pieces)
 
@@ -100,7 +102,11 @@ def grown(pieces: Iterable[str]) -> str:
     """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
     found = ""
     for piece in pieces:
-        found += piece
+        if len(piece) <= SMALL:
+            found += piece
+        else:
+            for some in slices(piece, PIECE):
+                found += some
     return found
 
 
@@ -192,10 +198,19 @@ def run_end(run: re.Pattern[str], text: str, start: int) -> int:
         breathe()
 
 
+def _fewer(characters: Any) -> Any:
+    """The same set of characters or bytes with fewer repetitions: each call of `strip` reads all of them."""
+    if len(characters) <= SMALL:
+        return characters
+    sets = map(set, slices(characters, SMALL))
+    return grown(map("".join, sets)) if isinstance(characters, str) else b"".join(map(bytes, sets))
+
+
 def left_stripped(value: Any, characters: Any) -> Any:
     """`value.lstrip(characters)`, of text or bytes."""
-    if len(value) * len(characters) <= SMALL:
+    if (len(value) or 1) * len(characters) <= SMALL:
         return value.lstrip(characters)
+    characters = _fewer(characters)
     start = 0
     for piece in slices(value, SMALL // len(characters) or 1):
         kept = len(piece.lstrip(characters))
@@ -207,8 +222,9 @@ def left_stripped(value: Any, characters: Any) -> Any:
 
 def right_stripped(value: Any, characters: Any) -> Any:
     """`value.rstrip(characters)`."""
-    if len(value) * len(characters) <= SMALL:
+    if (len(value) or 1) * len(characters) <= SMALL:
         return value.rstrip(characters)
+    characters = _fewer(characters)
     size = SMALL // len(characters) or 1
     for end in range(len(value), 0, -size):
         start = max(end - size, 0)
@@ -220,9 +236,14 @@ def right_stripped(value: Any, characters: Any) -> Any:
 
 def stripped(value: Any, characters: Any) -> Any:
     """`value.strip(characters)`."""
-    if len(value) * len(characters) <= SMALL:
+    if (len(value) or 1) * len(characters) <= SMALL:
         return value.strip(characters)
     return right_stripped(left_stripped(value, characters), characters)
+
+
+def trimmed(text: str) -> str:
+    """`text.strip()`."""
+    return text.strip() if len(text) <= SMALL else str(stripped(text, _SPACES))
 
 
 def text_of(pieces: list[str]) -> str:
@@ -243,11 +264,12 @@ def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str
     if len(texts) <= TEXTS and _are_short(texts, separator):
         return first + separator.join(texts) + last
     found = first
-    between = ""
+    before = ""
     for some in slices(texts, TEXTS):
         for text in [separator.join(some)] if _are_short(some, separator) else some:
-            found += between
-            between = separator
+            for piece in slices(before, PIECE):
+                found += piece
+            before = separator
             for piece in slices(text, PIECE):
                 found += piece
             breathe()
@@ -281,11 +303,28 @@ def fields(text: str, separator: str) -> Iterator[list[str]]:
     yield text[start:].split(separator)
 
 
+def split(text: str, separator: str) -> Iterable[str]:
+    """`text.split(separator)`, for a loop that does more with each field than to copy it."""
+    return text.split(separator) if len(text) <= STRETCH else chain.from_iterable(map(each, fields(text, separator)))
+
+
 def replaced(text: str, old: str, new: str) -> str:
     """`text.replace(old, new)`, where `old` is not empty."""
     if len(text) <= SMALL and len(text) * len(new) <= PIECE:
         return text.replace(old, new)
+    if len(old) > SMALL or len(new) > PIECE:
+        return grown(between(split(text, old), new))
     return grown(_replaced_pieces(text, old, new))
+
+
+def between(texts: Iterable[str], separator: str) -> Iterator[str]:
+    """The pieces of `separator.join(texts)`, with a breath after each text."""
+    before = ""
+    for text in texts:
+        yield before
+        yield text
+        before = separator
+        breathe()
 
 
 def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
@@ -313,6 +352,8 @@ def count(data: Any, sought: Any) -> int:
 def find(data: Any, sought: Any, start: int = 0) -> int:
     """`data.find(sought, start)`, in text or bytes."""
     total, more = len(data), len(sought) - 1
+    if more >= SMALL:
+        return _find_long(data, sought, start)
     found: int
     while total - start > PIECE:
         found = data.find(sought, start, start + PIECE + more)
@@ -322,3 +363,21 @@ def find(data: Any, sought: Any, start: int = 0) -> int:
         breathe()
     found = data.find(sought, start)
     return found
+
+
+def _find_long(data: Any, sought: Any, start: int) -> int:
+    """Python reads all that is sought before each search. So its pieces are sought in turn, until all fit one place."""
+    at = fitting = 0
+    while start + len(sought) <= len(data):
+        if fitting == len(sought):
+            return start
+        piece = sought[at : at + SMALL]
+        if not data.startswith(piece, start + at):
+            found = find(data, piece, start + at)
+            if found < 0:
+                break
+            start, fitting = found - at, 0
+        fitting += len(piece)
+        at = (at + len(piece)) % len(sought)
+        breathe()
+    return -1

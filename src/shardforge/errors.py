@@ -45,7 +45,11 @@ def reaction_to(sqlstate: str) -> Reaction:
     return Reaction.FIX_STATEMENT
 
 
-def _abridged(text: str) -> str:
+def abridged(text: str) -> str:
+    """The text, without its middle if it is longer than a message.
+
+    Also for a word that names an option: no long word is known, and its error reads as if it quoted the whole word.
+    """
     return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX // 2]}...{text[-TEXT_MAX // 2 :]}"
 
 
@@ -74,10 +78,10 @@ class DatabaseError(Exception):
         datatype: str = "",
         constraint: str = "",
     ) -> None:
-        self.message = _abridged(message)
+        self.message = abridged(message)
         super().__init__(self.message)
         self.sqlstate = sqlstate or self.default_sqlstate
-        self.detail = _abridged(detail)
+        self.detail = abridged(detail)
         self.hint = hint
         self.context = context
         self.position = position

@@ -58,14 +58,12 @@ def encoder(type_oid: int, form: int, settings: Settings) -> Encoder:
         return _int_text
     to_bytes = text_sender(settings)
     if type_oid in _TEXTS:
-        return to_bytes
+        return str.encode if to_bytes is copies.encoded else to_bytes
     if type_oid == _BOOL:
         return _bool_text
     if type_oid == _BYTEA and settings.bytea_output == "hex":
         return bytea_text
     output = output_function(type_oid, settings)
-    if to_bytes is str.encode:
-        to_bytes = copies.encoded
     return lambda value: to_bytes(output(value))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, AnyStr
 
 from shardforge import copies
 from shardforge.copies import PIECE, SMALL, STRETCH
@@ -98,14 +98,14 @@ def repeat(text: str, count: int) -> str:
     """`count` copies; none when negative."""
     if count > 0 and octet_length(text) * count > LENGTH_BYTES_MAX:
         raise _too_large()
-    return text * count if len(text) * count <= PIECE else copies.grown(_cycled(text, len(text) * count))
+    return text * count if len(text) * count <= PIECE else copies.grown(cycled(text, len(text) * count))
 
 
-def _cycled(text: str, length: int) -> Iterator[str]:
-    """The first `length` characters of the endlessly repeated text, in pieces with a breath after each."""
+def cycled(text: AnyStr, length: int) -> Iterator[AnyStr]:
+    """The first `length` characters or bytes of the endlessly repeated text, in pieces with a breath after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):
-        yield from copies.slices(block[: length - at], PIECE)
+        yield from copies.slices(copies.section(block, 0, length - at), PIECE)
 
 
 @implements("ascii")
@@ -243,7 +243,7 @@ def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
     if len(text) + missing <= PIECE:
         padding = (fill * (missing // len(fill) + 1))[:missing]
         return padding + text if on_left else text + padding
-    filler, kept = _cycled(fill, missing), copies.slices(text, PIECE)
+    filler, kept = cycled(fill, missing), copies.slices(text, PIECE)
     return copies.grown(chain(filler, kept) if on_left else chain(kept, filler))
 
 
@@ -348,13 +348,18 @@ _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|u([
 @implements("unistr")
 def unistr(text: str) -> str:
     r"""Unicode escapes: \XXXX, \+XXXXXX, \uXXXX, \UXXXXXXXX; surrogate pairs are joined."""
-    found: list[str] = []
+    return copies.grown(_unescaped(text))
+
+
+def _unescaped(text: str) -> Iterator[str]:
     at = high = 0
-    for match in _UNICODE_ESCAPE.finditer(text):
+    while (start := copies.find(text, "\\", at)) >= 0:
         breathe()
-        if high and match.start() > at:
+        match = _UNICODE_ESCAPE.match(text, start)
+        assert match is not None, "all after the backslash is optional"
+        if high and start > at:
             raise _odd_surrogate()
-        found.append(text[at : match.start()])
+        yield copies.cut(text, at, start)
         at = match.end()
         digits = match[2] or match[3] or match[4] or match[5]
         code = ord("\\") if match[1] else _code_point(digits)
@@ -363,12 +368,11 @@ def unistr(text: str) -> str:
         if 0xD800 <= code <= 0xDBFF:
             high = code
             continue
-        found.append(chr(((high & 0x3FF) << 10) + 0x10000 + (code & 0x3FF) if high else code))
+        yield chr(((high & 0x3FF) << 10) + 0x10000 + (code & 0x3FF) if high else code)
         high = 0
     if high:
         raise _odd_surrogate()
-    found.append(text[at:])
-    return copies.text_of(found)
+    yield copies.cut(text, at, len(text))
 
 
 def _odd_surrogate() -> QueryError:

@@ -205,7 +205,7 @@ class _BinaryOut(_Out):
     async def pieces(self) -> AsyncIterator[bytes | list[bytes]]:
         """Tuples, and the trailer."""
         senders = [send_function(type_oid, self._settings) for type_oid in self._types]
-        write = tuple_writer([copies.encoded if send is str.encode else send for send in senders])
+        write = tuple_writer(senders)
         due = HEADER
         async for rows in self._batches():
             for row in rows:

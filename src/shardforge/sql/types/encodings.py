@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, NoReturn
 
-from shardforge.copies import PIECE, decoded, encoded, find, joined, translated
+from shardforge.copies import PIECE, changed, decoded, encoded, find, joined, translated
 from shardforge.errors import QueryError, unsupported
 from shardforge.turns import breathe
 
@@ -117,7 +117,7 @@ _SPELLINGS = (
 
 def encoding_named(name: str) -> str | None:
     """The character set that a name means, in any of PostgreSQL's spellings."""
-    return _SPELLINGS.get(_key(name))
+    return _SPELLINGS.get(changed(name, _key))
 
 
 def convertible(encoding: str) -> bool:
@@ -236,7 +236,7 @@ def text_receiver(settings: TypeSettings) -> Callable[[bytes], str]:
 def text_sender(settings: TypeSettings) -> Callable[[str], bytes]:
     """textsend."""
     encoding = settings.client_encoding
-    return str.encode if encoding == UTF8 else lambda text: encode(text, encoding)
+    return encoded if encoding == UTF8 else lambda text: encode(text, encoding)
 
 
 def _refuse_character(character: str, encoding: str) -> NoReturn:

@@ -7,7 +7,7 @@ when a token takes it more than a moment.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -18,12 +18,41 @@ from shardforge.errors import QueryError
 from shardforge.turns import breathe, on_thread
 
 MOMENT_SECONDS: Final = 0.002
+_BLANKS: Final = re.compile(r"\s*+")
+_WORD: Final = re.compile(r"\S*+")
 
 
 def check_short(text: str, what: str) -> None:
     """For what nobody writes at length, and no pattern reads in pieces. Raises: 54000."""
     if len(text) > copies.SMALL:
         raise QueryError(f"{what} is too long: it may have {copies.SMALL} characters", "54000")
+
+
+def behind_blanks(text: str, at: int) -> int:
+    """The first place from `at` on that holds no white space, or the end."""
+    return copies.run_end(_BLANKS, text, at) if text[at : at + 1].isspace() else at
+
+
+def words(text: str) -> Iterable[str]:
+    """`text.split()`."""
+    return text.split() if len(text) <= copies.STRETCH else _words(text)
+
+
+def _words(text: str) -> Iterator[str]:
+    end = 0
+    while (start := behind_blanks(text, end)) < len(text):
+        end = copies.run_end(_WORD, text, start)
+        yield copies.cut(text, start, end)
+        breathe()
+
+
+def quoted_name(text: str, at: int) -> tuple[str | None, int]:
+    """The name whose opening double quote is at a place, and the place behind it; None if it is not closed."""
+    end = copies.find(text, '"', at + 1)
+    while end >= 0 and text.startswith('"', end + 1):
+        breathe()
+        end = copies.find(text, '"', end + 2)
+    return (None, at) if end < 0 else (copies.replaced(copies.cut(text, at + 1, end), '""', '"'), end + 1)
 
 
 class TokenPattern:
@@ -54,6 +83,11 @@ class TokenPattern:
             at = found.end()
         rest = copies.cut(text, at, len(text))
         return copies.text_of([made, rest]) if made else rest
+
+
+def group_of(found: re.Match[str], number: int) -> str:
+    """`found[number] or ""`, which may be long."""
+    return copies.cut(found.string, *found.span(number))
 
 
 def _token(method: Callable[..., Any], text: str, at: int) -> Any:
