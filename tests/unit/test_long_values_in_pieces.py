@@ -92,7 +92,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "to_char": lambda: (number_format.int4_to_char(7, "FM" + "0" * 500), "0" * 499 + "7"),
     "a date after blanks": lambda: (tokenize(" " * 1000 + "2020-01-01"), tokenize("2020-01-01")),
     "base64": lambda: (encoding.encode_base64(DATA), base64.encodebytes(DATA).decode()[:-1]),
-    "from base64": lambda: (encoding._decode_base64(base64.encodebytes(DATA + b"x").decode()), DATA + b"x"),
+    "from base64": lambda: (encoding.decode_base64(base64.encodebytes(DATA + b"x").decode()), DATA + b"x"),
     "hex": lambda: (binary.format_hex(DATA), "\\x" + DATA.hex()),
     "from hex": lambda: (binary.decode_hex(" " + DATA.hex()), DATA),
     "escape": lambda: (binary.decode_escaped(binary.encode_escaped(DATA[:70_000])), DATA[:70_000]),
@@ -164,7 +164,7 @@ def test_escapes_of_bytea_across_pieces(monkeypatch: pytest.MonkeyPatch) -> None
 def test_base64_as_postgresql_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     assert encoding.encode_base64(b"a" * 57) == "YWFh" * 19 + "\n"
     monkeypatch.setattr(copies, "STRETCH", 3)
-    assert encoding._decode_base64("YQ= =YWJj") == b"aa"
+    assert encoding.decode_base64("YQ= =YWJj") == b"aa"
 
 
 def test_libraries_that_let_the_interpreter_go_run_on_a_thread(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -38,7 +39,7 @@ _OF_COLUMN: Final = {
 @implements("pg_indexam_has_property")
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
     """Whether indexes of a method can do something."""
-    found = _OF_METHOD.get(name.lower())
+    found = _OF_METHOD.get(abridged(name).lower())
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
@@ -46,7 +47,7 @@ def pg_indexam_has_property(method: int, name: str) -> bool | None:
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index can do something."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
-    found = _OF_INDEX.get(name.lower())
+    found = _OF_INDEX.get(abridged(name).lower())
     return None if found is None or index is None else index.method in found
 
 
@@ -56,7 +57,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
     if index is None or not 1 <= column <= len(index.columns) + len(index.include):
         return None
-    name = name.lower()
+    name = abridged(name).lower()
     if column > len(index.columns):  # an included one has no order, and can be returned
         return name == "returnable" if name in _OF_COLUMN else None
     part, ordered = index.columns[column - 1], index.method == "btree"

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, NamedTuple
 
+from shardforge.errors import abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime_arithmetic import date_to_timestamp, zone_of
 from shardforge.sql.functions.datetime_units import find_field, not_recognized, not_supported
@@ -143,7 +144,7 @@ def _refusal(name: str, field: str, type_name: str) -> Exception:
 
 
 def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMP, numeric, False)
@@ -157,7 +158,7 @@ def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
 
 
 def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Number | None:
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMPTZ, numeric, True)
@@ -196,7 +197,7 @@ def _time_field(field: str, micros: int) -> _Scaled | None:
 
 
 def _time(name: str, value: int, numeric: bool) -> Number:
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     found = _time_field(field, value)
     if found is None:
@@ -205,7 +206,7 @@ def _time(name: str, value: int, numeric: bool) -> Number:
 
 
 def _timetz(name: str, value: TimeTz, numeric: bool) -> Number:
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     found: _Scaled | None
     if field in _ZONE_FIELDS:
@@ -248,7 +249,7 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
 
 
 def _interval(name: str, value: Interval, numeric: bool) -> Number:
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     found = _interval_field(field, value)
     if found is None:
@@ -259,7 +260,7 @@ def _interval(name: str, value: Interval, numeric: bool) -> Number:
 @implements("extract_date")
 def extract_date(name: str, days: int) -> Decimal | None:
     """EXTRACT from a date."""
-    name = name.lower()
+    name = abridged(name).lower()
     field = find_field(name)
     known = field in _KNOWN and field not in _CLOCK_FIELDS
     if is_date_infinite(days) and known:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import datetime
 import math
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime_arithmetic import (
     checked_timestamp,
@@ -163,6 +163,7 @@ def make_timestamptz_at_timezone(
 ) -> int:
     """A timestamptz, in a zone."""
     local = make_timestamp(year, month, day, hour, minute, second)
+    zone = abridged(zone)
     if zone[:1].isdigit():
         raise QueryError(
             f'invalid input syntax for type numeric time zone: "{zone}"',

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import operator
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime_arithmetic import (
     checked_timestamp,
@@ -82,14 +82,14 @@ def timestamp_trunc(name: str, value: int) -> int:
     """date_trunc of a timestamp."""
     if is_timestamp_infinite(value):
         return value
-    name = name.lower()
+    name = abridged(name).lower()
     return checked_timestamp(truncate_local(find_unit(name), name, value, "timestamp without time zone"))
 
 
 def _truncate_in_zone(zone: Zone, name: str, value: int) -> int:
     if is_timestamp_infinite(value):
         return value
-    name = name.lower()
+    name = abridged(name).lower()
     unit = find_unit(name)
     local = truncate_local(unit, name, local_of(zone, value), "timestamp with time zone")
     if unit in _STEPS and unit != "day":
@@ -114,7 +114,7 @@ def timestamptz_trunc_zone(name: str, value: int, zone: str) -> int:
 @implements("interval_trunc")
 def interval_trunc(name: str, value: Interval) -> Interval:
     """date_trunc of an interval."""
-    name = name.lower()
+    name = abridged(name).lower()
     unit = find_unit(name)
     if unit in _STEPS:
         step = _STEPS[unit]

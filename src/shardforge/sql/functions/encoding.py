@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from shardforge import copies
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -62,7 +62,8 @@ _SYMBOLS = re.compile("[A-Za-z0-9+/]*")
 _BASE64 = {char: code for code, char in enumerate("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/")}
 
 
-def _decode_base64(text: str) -> bytes:
+def decode_base64(text: str) -> bytes:
+    """The bytes of symbols and blanks. Raises: 22023."""
     found: list[bytes] = []
     rest, kept = "", 3
     for piece in copies.slices(text, copies.STRETCH):
@@ -104,12 +105,13 @@ _ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (0, *range(128, 2
 
 _ENCODERS: dict[str, tuple[Callable[[bytes], str], Callable[[str], bytes]]] = {
     "hex": (encode_hex, decode_hex),
-    "base64": (encode_base64, _decode_base64),
+    "base64": (encode_base64, decode_base64),
     "escape": (partial(encode_escaped, escapes=_ESCAPES), decode_escaped),
 }
 
 
 def _format(name: str) -> tuple[Callable[[bytes], str], Callable[[str], bytes]]:
+    name = abridged(name)
     found = _ENCODERS.get(name.lower())
     if found is None:
         raise QueryError(f'unrecognized encoding: "{name}"', "22023")

@@ -5,13 +5,12 @@ Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,uuid,format_type,ruleu
 
 from __future__ import annotations
 
-import re
 import uuid
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.draws import UUIDS
@@ -21,6 +20,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import EXACT, parse_numeric
 from shardforge.sql.types.registry import format_type, send_function, type_by_oid
+from shardforge.sql.types.tokens import TokenPattern, group_of
 from shardforge.sql.types.values import Array, Record
 
 _ROW_HEAD: Final = 24
@@ -133,23 +133,24 @@ def pg_size_pretty_numeric(size: Decimal) -> str:
     return f"{size:f} {_UNITS[index][0]}"
 
 
-_SIZE = re.compile(r"\s*([+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?)\s*(\S*)\s*", re.ASCII)
+_SIZE = TokenPattern(r"(?a)\s*+([+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?)\s*+(\S*+)\s*+\Z")
 
 
 @implements("pg_size_bytes")
 def pg_size_bytes(text: str) -> int:
     """A size in words as bytes."""
-    match = _SIZE.fullmatch(text)
+    match = _SIZE.match(text)
     if match is None:
-        raise QueryError(f'invalid size: "{text}"', "22023")
-    number = parse_numeric(match[1])
-    unit = match[2].lower()
+        raise QueryError(f'invalid size: "{abridged(text)}"', "22023")
+    number = parse_numeric(group_of(match, 1))
+    written = abridged(group_of(match, 2))
+    unit = written.lower()
     bits = {name.lower(): bits for name, bits in _UNITS}.get(unit, 0 if unit in ("", "b") else None)
     if bits is None:
         raise QueryError(
-            f'invalid size: "{text}"',
+            f'invalid size: "{abridged(text)}"',
             "22023",
-            detail=f'Invalid size unit: "{match[2]}".',
+            detail=f'Invalid size unit: "{written}".',
             hint='Valid units are "bytes", "kB", "MB", "GB", "TB", and "PB".',
         )
     size = EXACT.multiply(number, Decimal(1 << bits)).to_integral_value(rounding="ROUND_HALF_UP")

@@ -13,7 +13,7 @@ from itertools import chain, groupby
 from typing import Any, Final
 
 from shardforge import copies
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.registry import implements
 from shardforge.turns import breathe, each
 
@@ -23,6 +23,7 @@ _FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
 
 
 def _form(name: str) -> Any:
+    name = abridged(name)
     if name.upper() not in _FORMS:
         raise QueryError(f"invalid normalization form: {name}", "22023")
     return name.upper()

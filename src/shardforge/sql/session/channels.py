@@ -147,9 +147,9 @@ class SessionChannels:
         """Send at commit. Raises: 22023; 54000 for more than a transaction may send."""
         if not channel:
             raise QueryError("channel name cannot be empty", "22023")
-        if len(channel.encode()) > CHANNEL_BYTES_MAX:
+        if len(channel[: CHANNEL_BYTES_MAX + 1].encode()) > CHANNEL_BYTES_MAX:
             raise QueryError("channel name too long", "22023")
-        if len(payload.encode()) > PAYLOAD_BYTES_MAX:
+        if len(payload[: PAYLOAD_BYTES_MAX + 1].encode()) > PAYLOAD_BYTES_MAX:
             raise QueryError("payload string too long", "22023")
         self._begin("NOTIFY")
         if (channel, payload) in self._sent:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
 from shardforge.sql.session import tuning
 from shardforge.sql.types.encodings import convertible, encoding_named
@@ -307,6 +307,7 @@ REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lamb
 
 def parameter(name: str) -> Parameter:
     """The parameter called `name` in any case; 42704 when there is none."""
+    name = abridged(name)
     found = PARAMETERS.get(name.lower())
     if found is None:
         raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")

@@ -5,10 +5,11 @@ Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_nam
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from shardforge.errors import QueryError
+from shardforge import copies
+from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.regtypes import lookup_reg_literal
@@ -24,7 +25,7 @@ from shardforge.sql.types import oids
 if TYPE_CHECKING:
     from shardforge.sql.session.catalog_functions import CatalogFunctions
 
-Wanted = list[tuple[str, bool]]
+Wanted = set[tuple[str, bool]]
 """(letter, with grant option) of each right of which one is enough."""
 
 _RELATION: Final = {
@@ -51,16 +52,21 @@ _RIGHTS: Final = {
 }
 
 
+def _listed(text: str) -> Iterator[str]:
+    """The words of a comma-separated list."""
+    return (abridged(copies.trimmed(part)) for part in copies.split(text, ","))
+
+
 def _wanted(kind: str, text: str) -> Wanted:
     """The rights of a comma-separated list. Raises: 22023."""
-    found = []
-    for part in text.split(","):
-        word = part.strip().upper()
+    found = set()
+    for part in _listed(text):
+        word = part.upper()
         name = word.removesuffix(" WITH GRANT OPTION")
         letter = _RIGHTS[kind].get(name)
         if letter is None:
-            raise QueryError(f'unrecognized privilege type: "{part.strip()}"', "22023")
-        found.append((letter, name != word))
+            raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
+        found.add((letter, name != word))
     return found
 
 
@@ -161,11 +167,11 @@ def has_role(known: CatalogFunctions, role: str | int, other: str | int, text: s
     if wanted is None:
         return None
     found = False
-    for part in text.split(","):
-        word = part.strip().upper()
+    for part in _listed(text):
+        word = part.upper()
         name, _, option = word.partition(" WITH ")
         if name not in ("MEMBER", "USAGE") or option not in ("", "GRANT OPTION", "ADMIN OPTION"):
-            raise QueryError(f'unrecognized privilege type: "{part.strip()}"', "22023")
+            raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
         if who is None:
             continue
         if option:

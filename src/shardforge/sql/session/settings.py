@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.session.identity import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
@@ -101,7 +102,7 @@ class Settings:
 
     def show(self, name: str) -> str:
         """The current value; 42704 for an unknown name."""
-        value = self._current.get(name.lower())
+        value = self._current.get(_lowered(name))
         if value is None:
             parameter(name)
             raise AssertionError("a known parameter has a value")
@@ -109,7 +110,7 @@ class Settings:
 
     def get(self, name: str) -> str | None:
         """The current value, or None for an unknown name."""
-        return self._current.get(name.lower())
+        return self._current.get(_lowered(name))
 
     def values(self) -> dict[str, str]:
         """The current value of every parameter."""
@@ -148,7 +149,7 @@ class Settings:
 
     def set(self, name: str, value: str, *, local: bool = False) -> None:
         """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefix."""
-        name = name.lower()
+        name = _lowered(name)
         if name in IDENTITY:
             self._become(name, value, local=local)
             return
@@ -210,7 +211,7 @@ class Settings:
 
     def reset(self, name: str) -> None:
         """RESET one parameter."""
-        name = name.lower()
+        name = _lowered(name)
         if name in IDENTITY:
             self._become(name, self._reset[name], local=False)
             return
@@ -227,7 +228,7 @@ class Settings:
 
     def force(self, name: str, value: str) -> None:
         """Set what only the server may (for instance session_authorization), outside any transaction."""
-        name = name.lower()
+        name = _lowered(name)
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
         self._refresh()
@@ -277,6 +278,11 @@ class Settings:
                 self.changed.add(name)
         self._undo.clear()
         self._refresh()
+
+
+def _lowered(name: str) -> str:
+    """The name of an application's own parameter may have any length."""
+    return name.lower() if len(name) <= copies.STRETCH else copies.changed(name, str.lower)
 
 
 def _check_follower(name: str, value: str) -> None:

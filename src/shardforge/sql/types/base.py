@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -106,7 +106,7 @@ def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[...
 
 def invalid_input(type_name: str, text: str) -> QueryError:
     """22P02, as every input function words it."""
-    return QueryError(f'invalid input syntax for type {type_name}: "{text}"', "22P02")
+    return QueryError(f'invalid input syntax for type {type_name}: "{abridged(text)}"', "22P02")
 
 
 def cut_short() -> QueryError:
