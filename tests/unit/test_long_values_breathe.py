@@ -15,7 +15,6 @@ from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import hstore, jsonpath, ranges, textsearch, tokens
-from shardforge.sql.types import ltree as ltree_type
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array, Jsonb
 from tests.breaths import Counting
@@ -101,7 +100,6 @@ WORD = "a\\b" * 100_000
         ("hstore", f'k=>"{WORD}"', f'"k"=>"{"ab" * 100_000}"'),
         ("jsonpath", f'$."{WORD}"', f'$."{WORD}"'),
         ("int4range", f"[{'0' * 300_000}1,2]", "[1,3)"),
-        ("ltree", "a" * 300_000, "a" * 300_000),
     ],
     ids=lambda value: value[:9],
 )
@@ -112,7 +110,7 @@ def test_one_long_token_is_read_on_a_thread(name, text, expected, pacer, monkeyp
     assert pacer.threads
 
 
-@pytest.mark.parametrize("module", [hstore, jsonpath, ltree_type, ranges, textsearch])
+@pytest.mark.parametrize("module", [hstore, jsonpath, ranges, textsearch])
 def test_tokens_of_a_long_text_are_those_of_a_short_one(module, monkeypatch):
     draw = random.Random(3)
     texts = ["".join(draw.choices("a1äE \"'\\$.,:#@*=>[)(&<-/", k=draw.randrange(9))) for _ in range(1_500)]

@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from shardforge import copies
-from shardforge.errors import QueryError
+from shardforge.chunks import Pile, frozen
+from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
@@ -18,69 +19,60 @@ from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchC
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
+from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
+from shardforge.sql.types.tokens import behind_blanks, quoted_name
 from shardforge.storedtypes import is_composite
 from shardforge.turns import breathe
 
 _BARE: Final = re.compile(r'[^."\s]*+')
-_SPACE: Final = re.compile(r"\s*+")
 
 
 def split_name(text: str) -> list[str]:
-    """The parts of a possibly qualified, possibly quoted name. Raises 42602 for what is not one."""
-    parts: list[str] = []
-    i = 0
-    text = text.strip()
+    """The parts of a possibly qualified, possibly quoted name. Raises 42602 for what is not one.
+
+    A part of megabytes names nothing. It is abridged, because each look-up would hash it and each error would copy it.
+    """
+    parts: list[str] = Pile()
+    i = behind_blanks(text, 0)
     while True:
         breathe()
         if i < len(text) and text[i] == '"':
-            part, i = _quoted(text, i)
+            part, i = quoted_name(text, i)
         else:
             start, i = i, copies.run_end(_BARE, text, i)
             part = copies.changed(copies.cut(text, start, i), str.lower)
         if not part:
             raise QueryError("invalid name syntax", "42602")
-        parts.append(part)
-        i = copies.run_end(_SPACE, text, i)
+        parts.append(abridged(part))
+        i = behind_blanks(text, i)
         if i == len(text):
             return parts
         if text[i] != ".":
             raise QueryError("invalid name syntax", "42602")
         i += 1
-        i = copies.run_end(_SPACE, text, i)
+        i = behind_blanks(text, i)
 
 
-def _quoted(text: str, i: int) -> tuple[str, int]:
-    out = []
-    i += 1
-    while True:
-        breathe()
-        end = text.find('"', i)
-        if end < 0:
-            raise QueryError("invalid name syntax", "42602")
-        out.append(text[i:end])
-        i = end + 1
-        if not text.startswith('"', i):
-            return "".join(out), i
-        out.append('"')
-        i += 1
+def _dotted(parts: list[str]) -> str:
+    return abridged(copies.enclosed("", parts, ".", ""))
 
 
 def _relation(shared: Shared, text: str) -> int:
     parts = split_name(text)
     if len(parts) == 3:
         if parts[0] != shared.catalog.database.name:
-            raise QueryError(f'cross-database references are not implemented: "{".".join(parts)}"', "0A000")
+            raise QueryError(f'cross-database references are not implemented: "{_dotted(parts)}"', "0A000")
         parts = parts[1:]
     if len(parts) > 3:
-        raise QueryError(f"improper relation name (too many dotted names): {'.'.join(parts)}", "42601")
+        raise QueryError(f"improper relation name (too many dotted names): {_dotted(parts)}", "42601")
     schema = parts[0] if len(parts) == 2 else None
     found = shared.catalog.relation(schema, parts[-1], shared.env.search_path)
     if found is not None:
         return found.id
     composite = shared.catalog.user_type(schema, parts[-1], shared.env.search_path)
     if not is_composite(composite):
-        raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
+        raise QueryError(f'relation "{_dotted(parts)}" does not exist', "42P01")
     return composite  # pg_class has it under the oid of the type
 
 
@@ -117,22 +109,28 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
 def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
     found = _functions(shared, split_name(text))
     if not found:
-        raise QueryError(f'function "{text}" does not exist', "42883")
+        raise QueryError(f'function "{abridged(text)}" does not exist', "42883")
     if len(found) > 1:
-        raise QueryError(f'more than one function named "{text}"', "42725")
+        raise QueryError(f'more than one function named "{abridged(text)}"', "42725")
     return found[0]
 
 
+def _name_and_rest(text: str) -> tuple[str, str]:
+    """What stands before the first left parenthesis, and behind it."""
+    at = copies.find(text, "(")
+    return (text, "") if at < 0 else (copies.cut(text, 0, at), copies.trimmed(copies.cut(text, at + 1, len(text))))
+
+
 def _procedure(shared: Shared, text: str) -> int:
-    name, paren, rest = text.partition("(")
-    if not paren or not rest.rstrip().endswith(")"):
+    name, rest = _name_and_rest(text)
+    if not rest.endswith(")"):
         raise QueryError("expected a left parenthesis", "22P02")
-    inner = rest.rstrip()[:-1].strip()
-    types = tuple(_type(shared, part) for part in inner.split(",")) if inner else ()
+    inner = copies.trimmed(copies.cut(rest, 0, len(rest) - 1))
+    types = frozen(_type(shared, part) for part in copies.split(inner, ",")) if inner else ()
     for row in _functions(shared, split_name(name)):
         if row.proargtypes == types:
             return row.oid
-    raise QueryError(f'function "{text}" does not exist', "42883")
+    raise QueryError(f'function "{abridged(text)}" does not exist', "42883")
 
 
 def _check_schema(shared: Shared, name: str) -> None:
@@ -143,32 +141,30 @@ def _check_schema(shared: Shared, name: str) -> None:
 
 def _operators(text: str) -> Sequence[pgdata.OperatorRow]:
     """The operators that a name may mean. All are in pg_catalog."""
-    schema, _, name = text.strip().rpartition(".")
+    schema, _, name = abridged(copies.trimmed(text)).rpartition(".")
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
 
 
 def _operator(shared: Shared, text: str) -> int:
-    schema = text.rpartition(".")[0]
+    schema = abridged(text).rpartition(".")[0]
     if schema:
         _check_schema(shared, schema)
     found = _operators(text)
     if not found:
-        raise QueryError(f"operator does not exist: {text}", "42883")
+        raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
     if len(found) > 1:
-        raise QueryError(f"more than one operator named {text}", "42725")
+        raise QueryError(f"more than one operator named {abridged(text)}", "42725")
     return found[0].oid
 
 
 def _operator_with_types(shared: Shared, text: str) -> int:
-    name, _, rest = text.partition("(")
-    wanted = tuple(
-        0 if part.strip().lower() == "none" else _type(shared, part)
-        for part in rest.rstrip().removesuffix(")").split(",")
-    )
+    name, rest = _name_and_rest(text)
+    operands = copies.split(copies.cut(rest, 0, len(rest) - rest.endswith(")")), ",")
+    wanted = frozen(0 if copies.trimmed(part)[:5].lower() == "none" else _type(shared, part) for part in operands)
     for row in _operators(name):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
-    raise QueryError(f"operator does not exist: {text}", "42883")
+    raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
 
 
 def _schema(shared: Shared, text: str) -> int:
@@ -196,7 +192,7 @@ def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Sha
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.silent or shared.catalog is None:
-            return own(text)
+            return own(abridged(copies.trimmed(text)))
         return object_named(shared.catalog, kind, split_name(text), shared.env.search_path).id
 
     return look_up
@@ -219,8 +215,5 @@ _LOOKUPS: dict[int, Callable[[Shared, str], int]] = {
 
 def lookup_reg_literal(shared: Shared, target: int, text: str) -> int:
     """The oid that a reg* literal means: a number as it is, '-' for none, else a name."""
-    if text == "-":
-        return 0
-    if text.isascii() and text.isdigit():
-        return int(text)
-    return _LOOKUPS[target](shared, text)
+    written = written_oid(text)
+    return _LOOKUPS[target](shared, text) if written is None else written

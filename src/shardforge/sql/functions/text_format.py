@@ -12,17 +12,18 @@ from operator import length_hint
 from typing import Any
 
 from shardforge import copies
-from shardforge.copies import PIECE, STRETCH
-from shardforge.errors import QueryError
+from shardforge.copies import STRETCH
+from shardforge.errors import QueryError, abridged
 from shardforge.keys import folded
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import check_length, concatenate, padded, rtrim, text_array
+from shardforge.sql.functions.text import check_length, concatenate, padded, rtrim
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Output, TypeSettings
 from shardforge.sql.types.network import format_cidr
 from shardforge.sql.types.registry import codec
+from shardforge.sql.types.tokens import TokenPattern, quoted_name
 from shardforge.sql.types.values import Array
 from shardforge.turns import breathe, each
 
@@ -168,6 +169,7 @@ def textanycat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., st
 # ---------------------------------------------------------------- format
 
 _SPECIFIER = re.compile(r"%(?:(%)|(?:(\d+)\$)?(-*)(?:(\d+)|\*(?:(\d+)\$)?()|)(.)?)", re.DOTALL)
+_LONG_SPECIFIER = TokenPattern(_SPECIFIER.pattern, re.DOTALL)
 
 
 @implements("text_format", "text_format_nv", context=True, typed=True)
@@ -182,6 +184,13 @@ def text_format(arg_types: tuple[int, ...], result_type: int) -> Callable[..., s
         return _Formatter(context, texts, args).format(template)
 
     return call
+
+
+def _number(digits: str) -> int:
+    """A position or a width. Raises: 22003."""
+    if len(digits) > 9 and (len(copies.left_stripped(digits, "0")) > 10 or int(digits[-10:]) >= 2**31):
+        raise QueryError("number is out of range", "22003")
+    return int(digits[-10:])
 
 
 class _Formatter:
@@ -202,19 +211,19 @@ class _Formatter:
     def _pieces(self, template: str) -> Iterator[str]:
         at = 0
         while (start := copies.find(template, "%", at)) >= 0:
-            match = _SPECIFIER.match(template, start)
+            match = _LONG_SPECIFIER.match(template, start)
             assert match is not None, "all after the percent sign is optional"
-            yield from copies.slices(copies.cut(template, at, start), PIECE)
-            yield from copies.slices(self._replace(match), PIECE)
+            yield copies.cut(template, at, start)
+            yield self._replace(match)
             at = match.end()
             breathe()
-        yield from copies.slices(copies.cut(template, at, len(template)), PIECE)
+        yield copies.cut(template, at, len(template))
 
     def _take(self, position: str | None) -> int:
         if position is not None:
-            if int(position) == 0:
+            self.next = _number(position)
+            if self.next == 0:
                 raise QueryError("format specifies argument 0, but arguments are numbered from 1", "22023")
-            self.next = int(position)
         else:
             self.next += 1
         if self.next > len(self.args):
@@ -223,9 +232,7 @@ class _Formatter:
 
     def _width(self, literal: str | None, position: str | None, *, star: bool) -> int:
         if literal:
-            if len(literal.lstrip("0")) > 10 or int(literal[-10:]) >= 2**31:
-                raise QueryError("number is out of range", "22003")
-            return int(literal[-10:])
+            return _number(literal)
         if not star:
             return 0
         value = self.args[self._take(position)]
@@ -263,49 +270,45 @@ class _Formatter:
 
 # ---------------------------------------------------------------- parse_ident
 
-_IDENTIFIER = re.compile(r"[A-Za-z_\x80-\U0010ffff][A-Za-z0-9_$\x80-\U0010ffff]*")
-_SPACE = re.compile(r"[ \t\n\r\f\v]*")
+_IDENTIFIER = re.compile(r"[A-Za-z0-9_$\x80-\U0010ffff]*+")
+_SPACE = re.compile(r"[ \t\n\r\f\v]*+")
 
 
 @implements("parse_ident")
 def parse_ident(text: str, strict: bool) -> Array:
     """The parts of a dotted identifier; unquoted ones folded to lower case."""
-    parts: list[str] = []
-    at = _SPACE.match(text, 0).end()  # type: ignore[union-attr]
-    after_dot = False
+    return Array(_identifier_parts(text, strict=strict))
+
+
+def _identifier_parts(text: str, *, strict: bool) -> Iterator[str]:
+    at = 0
     while True:
+        part, at = _identifier_part(text, copies.run_end(_SPACE, text, at), after_dot=at > 0)
+        yield part
+        at = copies.run_end(_SPACE, text, at)
+        if not text.startswith(".", at):
+            break
+        at += 1
         breathe()
-        part, at = _identifier_part(text, at, after_dot=after_dot)
-        parts.append(part)
-        at = _SPACE.match(text, at).end()  # type: ignore[union-attr]
-        if text[at : at + 1] == ".":
-            after_dot = True
-            at = _SPACE.match(text, at + 1).end()  # type: ignore[union-attr]
-        elif at == len(text) or not strict:
-            return text_array(parts)
-        else:
-            raise _invalid_identifier(text)
+    if strict and at < len(text):
+        raise _invalid_identifier(text)
 
 
 def _invalid_identifier(text: str, detail: str = "") -> QueryError:
-    return QueryError(f'string is not a valid identifier: "{text}"', "22023", detail=detail)
+    return QueryError(f'string is not a valid identifier: "{abridged(text)}"', "22023", detail=detail)
 
 
 def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
     if text[at : at + 1] == '"':
-        end = text.find('"', at + 1)
-        while end != -1 and text[end + 1 : end + 2] == '"':
-            breathe()
-            end = text.find('"', end + 2)
-        if end == -1:
+        part, end = quoted_name(text, at)
+        if part is None:
             raise _invalid_identifier(text, "String has unclosed double quotes.")
-        part = text[at + 1 : end].replace('""', '"')
         if not part:
             raise _invalid_identifier(text, "Quoted identifier must not be empty.")
-        return part, end + 1
-    match = _IDENTIFIER.match(text, at)
-    if match:
-        return folded(match[0]), match.end()
+        return part, end
+    end = copies.run_end(_IDENTIFIER, text, at)
+    if end > at and text[at] not in "0123456789$":
+        return folded(copies.cut(text, at, end)), end
     if after_dot:
         raise _invalid_identifier(text, 'No valid identifier after ".".')
     if text[at : at + 1] == ".":

@@ -15,7 +15,7 @@ import msgspec
 
 from shardforge import copies
 from shardforge.copies import cut
-from shardforge.errors import QueryError, too_deep
+from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
@@ -106,7 +106,11 @@ def _tree(text: str, encoded: bytes) -> list[_RawStatement]:
         raise QueryError('invalid byte sequence for encoding "UTF8": 0x00', "22021")
     result = on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
     if isinstance(result, SyntaxFailure):
-        hint = _AS_OF_HINT if _AS_OF.search(text) else ""
+        hint = (
+            _AS_OF_HINT
+            if _AS_OF.search(text, max(result.position - copies.SMALL, 0), result.position + copies.SMALL)
+            else ""
+        )
         raise QueryError(result.message, "42601", position=result.position, hint=hint)
     return _decode(result).stmts
 
@@ -128,7 +132,7 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
         return [whole]
     if with_literal_rows and len(text) > LONG_TEXT and (found_lists := _parse_marked(text)) is not None:
         return found_lists
-    encoded = text.encode("utf-8", "surrogatepass")
+    encoded = copies.encoded(text, "surrogatepass")
     shown = _SHOW_SHARDS.fullmatch(text)
     if shown is not None:
         return [_show_shards(text, shown[1])]
@@ -219,9 +223,9 @@ def parse_query(text: str) -> Node:
 def parse_type_name(text: str) -> Node:
     """The TypeName node of a type written as SQL, such as `numeric(10,2)[]`."""
     try:
-        statements = parse(_TYPE_PREFIX + text)
+        statements = parse(copies.enclosed(_TYPE_PREFIX, [text], "", ""))
         (target,) = statements[0].node["SelectStmt"]["targetList"]
         name: Node = target["ResTarget"]["val"]["TypeCast"]["typeName"]
     except (QueryError, ValueError, KeyError, IndexError):
-        raise QueryError(f'invalid type name "{text}"', "42601") from None
+        raise QueryError(f'invalid type name "{abridged(text)}"', "42601") from None
     return name

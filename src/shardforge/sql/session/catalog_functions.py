@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.regtypes import lookup_reg_literal, split_name
@@ -48,7 +48,7 @@ from shardforge.sql.stored.routines import body_text, options_text, standard_bod
 from shardforge.sql.stored.rules import rule_text, ruled
 from shardforge.sql.stored.triggers import pretty_condition, trigger_text
 from shardforge.sql.types import oids
-from shardforge.sql.types.integers import regprocedure_text
+from shardforge.sql.types.integers import regprocedure_text, written_oid
 from shardforge.sql.types.registry import (
     UNNAMED,
     array_of,
@@ -92,10 +92,8 @@ class CatalogFunctions(SearchObjects):
 
     def regtype_in(self, text: str) -> int:
         """The oid of the type that SQL's name for it means. Raises: 42704."""
-        if text == "-":
-            return 0
-        if text.isdigit():
-            return int(text)
+        if (written := written_oid(text)) is not None:
+            return written
         node = parse_type_name(text)
         names = [part["String"]["sval"] for part in node["names"]]
         found = type_named(names[-1]) if len(names) == 1 or names[0] == "pg_catalog" else None
@@ -197,10 +195,8 @@ class CatalogFunctions(SearchObjects):
 
     def regnamespace_in(self, text: str) -> int:
         """The oid of a schema. Raises: 3F000."""
-        if text == "-":
-            return 0
-        if text.isdigit():
-            return int(text)
+        if (written := written_oid(text)) is not None:
+            return written
         parts = split_name(text)
         if len(parts) != 1:
             raise QueryError("invalid name syntax", "42602")
@@ -215,16 +211,14 @@ class CatalogFunctions(SearchObjects):
 
     def regrole_in(self, text: str) -> int:
         """The oid of a role. Raises: 42704."""
-        if text == "-":
-            return 0
-        if text.isdigit():
-            return int(text)
+        if (written := written_oid(text)) is not None:
+            return written
         parts = split_name(text)
         if len(parts) != 1:
             raise QueryError("invalid name syntax", "42602")
         role = self.snapshot.role_named(parts[0])
         if role is None:
-            raise QueryError(f'role "{parts[0]}" does not exist', "42704")
+            raise QueryError(f'role "{abridged(parts[0])}" does not exist', "42704")
         return role.id
 
     def regrole_out(self, oid: int) -> str:

@@ -15,6 +15,7 @@ from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.textsearch_dictionaries import Definition, Dictionary, dictionaries, dictionary
 from shardforge.sql.functions.textsearch_words import Configuration
+from shardforge.sql.types.integers import written_oid
 
 
 class SearchObjects:
@@ -28,9 +29,9 @@ class SearchObjects:
     # ---- names and oids --------------------------------------------------------------------------
 
     def _named(self, kind: type[Kind], text: str) -> int:
-        if text == "-":
-            return 0
-        return int(text) if text.isdigit() else object_named(self.snapshot, kind, split_name(text), self.search_path).id
+        if (written := written_oid(text)) is not None:
+            return written
+        return object_named(self.snapshot, kind, split_name(text), self.search_path).id
 
     def _shown(self, oid: int) -> str:
         found = object_by_id(self.snapshot, oid)

@@ -11,11 +11,14 @@ import struct
 from functools import total_ordering
 from typing import Final, NoReturn, TypeAlias
 
-from shardforge.errors import QueryError
+from shardforge import copies
+from shardforge.chunks import Pile
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
+from shardforge.sql.types.tokens import TokenPattern, group_of
 from shardforge.turns import breathe
 
 Corner: TypeAlias = tuple[float, ...]
@@ -25,7 +28,7 @@ DIMENSIONS_MAX: Final = 100
 TOO_MANY: Final = f"A cube cannot have more than {DIMENSIONS_MAX} dimensions."
 _IS_POINT: Final = 1 << 31
 _HEAD: Final = struct.Struct("!I")
-_TOKEN: Final = re.compile(
+_TOKEN: Final = TokenPattern(
     r"[ \t\n\r\f]*([+-]?(?:(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?|[iI][nN][fF](?:[iI][nN][iI][tT][yY])?"
     r"|[nN][aA][nN])|.|\Z)",
     re.DOTALL,
@@ -89,11 +92,11 @@ class _Reader:
         breathe()
         found = _TOKEN.match(self.text, self.at)
         assert found is not None, "any text has a next token or ends"
-        self.at, self.token = found.end(), found[1]
+        self.at, self.token = found.end(), group_of(found, 1)
 
     def fail(self) -> NoReturn:
         """22P02 for a token that cannot stand there."""
-        where = f'at or near "{self.token}"' if self.token else "at end of input"
+        where = f'at or near "{abridged(self.token)}"' if self.token else "at end of input"
         raise _invalid(f"syntax error {where}")
 
     def take(self, mark: str) -> None:
@@ -104,7 +107,7 @@ class _Reader:
 
     def numbers(self) -> list[str]:
         """At least one number."""
-        found = []
+        found: list[str] = Pile() if len(self.text) > copies.STRETCH else []
         while True:
             if self.token in ("", *"()[],") or not (len(self.token) > 1 or self.token.isdigit()):
                 self.fail()
@@ -141,7 +144,7 @@ def parse_cube(text: str) -> Cube:
     if reader.token:
         reader.fail()
     if len(corners[0]) != len(corners[-1]):
-        shown = " and ".join(f"({','.join(corner)})" for corner in corners)
+        shown = " and ".join(abridged(copies.enclosed("(", corner, ",", ")")) for corner in corners)
         raise _invalid(f"Different point dimensions in {shown}.")
     if len(corners[0]) > DIMENSIONS_MAX:
         raise _invalid(TOO_MANY)

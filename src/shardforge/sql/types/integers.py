@@ -10,10 +10,13 @@ from __future__ import annotations
 
 import re
 import struct
+import sys
 from collections.abc import Callable
 from typing import Any
 
-from shardforge.errors import QueryError, unsupported
+from shardforge import copies
+from shardforge.chunks import frozen
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import (
@@ -29,9 +32,10 @@ from shardforge.sql.types.base import (
 from shardforge.sql.types.boolean import WHITESPACE
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named, name_of
+from shardforge.sql.types.tokens import words
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
+_DIGITS = re.compile("[0-9]*+")
 _INTEGER = re.compile(r"[ \t\n\v\f\r]*+([+-]?[0-9]++)[ \t\n\v\f\r]*+")
 
 
@@ -54,7 +58,7 @@ def integer_parser(name: str, low: int, high: int) -> Callable[[str], int]:
             digits = re.sub(r"^([+-]?)0+(?=[0-9])", r"\1", digits)
         value = int(digits) if len(digits) <= 40 else high + 1
         if not low <= value <= high:
-            raise QueryError(f'value "{text}" is out of range for type {name}', "22003")
+            raise QueryError(f'value "{abridged(text)}" is out of range for type {name}', "22003")
         return value
 
     return parse
@@ -89,6 +93,20 @@ def _integer_codec(oid: int, parse: Callable[[str], int], layout: str) -> Codec:
 
 
 # ---------------------------------------------------------------- names of objects
+
+
+def is_digits(text: str) -> bool:
+    """Whether a text has ASCII digits and nothing else."""
+    return bool(text) and copies.run_end(_DIGITS, text, 0) == len(text)
+
+
+def written_oid(text: str) -> int | None:
+    """The oid of a number, or of the dash that stands for no object; None for a name. Raises: 22003."""
+    if text == "-":
+        return 0
+    if not is_digits(text):
+        return None
+    return int(text) if len(text) <= sys.int_info.default_max_str_digits else _parse_oid(text)
 
 
 def regproc_text(oid: int) -> str:
@@ -185,17 +203,17 @@ def _reg_codec(oid: int, name: str) -> Codec:
         named = hasattr(getattr(session, "catalog", None), f"{name}_in")
 
         def parse(text: str) -> int:
-            stripped = text.strip(WHITESPACE)
+            stripped = copies.stripped(text, WHITESPACE)
             if stripped == "-":
                 return 0
-            if stripped.isdigit():
+            if is_digits(stripped):
                 return _parse_oid(stripped)
             if named:
                 found: int = getattr(session.catalog, f"{name}_in")(stripped)  # the catalog of now
                 return found
             built_in = _BUILT_IN_NAMES.get(name)
             if built_in is not None:
-                return built_in(stripped)
+                return built_in(abridged(stripped))
             raise unsupported(f"a name as input of type {name}")
 
         return parse
@@ -217,18 +235,18 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
     width = struct.calcsize(layout)
 
     def read(text: str) -> Array:
-        values = tuple(parse(word) for word in each(text.split()))
+        values = frozen(map(parse, words(text)))
         return Array(values, (len(values),), (0,))
 
     def write(value: Any) -> str:
-        return " ".join(map(str, value))
+        return copies.enclosed("", frozen(map(str, value)), " ", "")
 
     def receive(data: bytes) -> Array:
         if len(data) < 20:
             raise cut_short()
         _, _, _, count, lower = struct.unpack_from("!iiIii", data)
         step = 4 + width
-        values = tuple(receive_one(data[at + 4 : at + step]) for at in range(20, 20 + count * step, step))
+        values = frozen(receive_one(data[at + 4 : at + step]) for at in range(20, 20 + count * step, step))
         return Array(values, (count,), (lower,))
 
     def send(value: Any) -> bytes:

@@ -12,16 +12,17 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
-from shardforge.sql.types.tokens import TokenPattern, check_short
+from shardforge.sql.types.tokens import check_short
 from shardforge.turns import breathe
 
 LABELS_MAX: Final = 65535
-_PATH: Final = TokenPattern(r"\w++(?:\.\w++)*")  # with `*+`, Python before 3.11.5 takes a last dot too
+_PATH: Final = re.compile(r"[\w.]*+")
 _LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{(\d*)(,?)(\d*)\})?")
 _LABEL: Final = r"[^.]+\."
 _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
@@ -32,16 +33,19 @@ _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
 
 def parse_path(text: str) -> str:
     """`Top.Science`; the empty path has no labels. Raises: 42601."""
-    good = _PATH.match(text)
-    at = 0 if good is None else good.end()
+    at = 0 if text.startswith(".") else copies.run_end(_PATH, text, 0)
+    if 0 <= (empty_label := copies.find(text, "..")) < at:
+        at = empty_label
+    elif text.endswith(".", 0, at):
+        at -= 1
     if at < len(text):
         if at < len(text) and text[at] == ".":
             at += 1
         if at == len(text):
             raise QueryError("ltree syntax error", "42601", detail="Unexpected end of input.")
         raise QueryError(f"ltree syntax error at character {at + 1}", "42601")
-    if text.count(".") >= LABELS_MAX:
-        raise QueryError(f"number of ltree labels ({text.count('.') + 1}) exceeds the maximum allowed (65535)", "54000")
+    if len(text) >= LABELS_MAX and (labels := copies.count(text, ".") + 1) > LABELS_MAX:
+        raise QueryError(f"number of ltree labels ({labels}) exceeds the maximum allowed (65535)", "54000")
     return text
 
 

@@ -9,16 +9,19 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import chain, groupby, pairwise, starmap
+from operator import gt
 from typing import Final
 
+from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
 from shardforge.sql.types.strings import same
-from shardforge.turns import parts
 
 _LSN: Final = re.compile(r"([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})")
 _NUMBER: Final = re.compile(r"[0-9]{1,20}")
+_BOUNDS: Final = re.compile(r"([0-9]{1,20}):([0-9]{1,20}):")
 _HEAD: Final = struct.Struct("!IQQ")
 _unpack_lsn = unpacker("!Q")
 
@@ -30,24 +33,31 @@ def _parse_lsn(text: str) -> int:
     return int(found[1], 16) << 32 | int(found[2], 16)
 
 
-def snapshot_parts(text: str) -> tuple[int, int, list[int]]:
-    """(the first transaction that runs, the first that has not begun, those that run) of a value."""
-    first, end, running = text.split(":")
-    return int(first), int(end), [int(number) for part in parts(running.split(",")) for number in part if number]
+def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
+    """(the first transaction that runs, the first that has not begun, those that run). Raises: 22P02."""
+    bounds = _BOUNDS.match(text)
+    if bounds is None:
+        raise invalid_input("pg_snapshot", text)
+
+    def number(digits: str) -> int:
+        if _NUMBER.fullmatch(digits) is None:
+            raise invalid_input("pg_snapshot", text)
+        return int(digits)
+
+    listed = copies.cut(text, bounds.end(), len(text) - text.endswith(","))
+    running = frozen(map(number, copies.split(listed, ","))) if bounds.end() < len(text) else ()
+    return int(bounds[1]), int(bounds[2]), running
 
 
 def _snapshot(first: int, end: int, running: Sequence[int]) -> str | None:
     """The value; None for numbers that make no snapshot."""
-    if not 0 < first <= end < 1 << 64 or (running and any(a > b for a, b in pairwise((first, *running, end - 1)))):
+    if not 0 < first <= end < 1 << 64 or (running and any(starmap(gt, pairwise(chain([first], running, [end - 1]))))):
         return None
-    return f"{first}:{end}:{','.join(map(str, dict.fromkeys(running)))}"
+    return copies.enclosed(f"{first}:{end}:", frozen(str(number) for number, _ in groupby(running)), ",", "")
 
 
 def _parse_snapshot(text: str) -> str:
-    fields = text.split(":")
-    numbers = [*fields[:2], *fields[2].removesuffix(",").split(",")] if len(fields) == 3 and fields[2] else fields[:2]
-    is_plain = len(fields) == 3 and all(_NUMBER.fullmatch(number) for part in parts(numbers) for number in part)
-    found = _snapshot(*snapshot_parts(text)) if is_plain else None
+    found = _snapshot(*snapshot_parts(text))
     if found is None:
         raise invalid_input("pg_snapshot", text)
     return found
@@ -57,7 +67,9 @@ def _receive_snapshot(data: bytes) -> str:
     if len(data) < _HEAD.size:
         raise cut_short()
     count, first, end = _HEAD.unpack_from(data)
-    found = _snapshot(first, end, unpacker(f"!{count}Q")(data[_HEAD.size :]))
+    if len(data) != (size := _HEAD.size + 8 * count):
+        raise cut_short() if len(data) < size else bad_binary()
+    found = _snapshot(first, end, frozen(n for (n,) in struct.iter_unpack("!Q", memoryview(data)[_HEAD.size :])))
     if found is None:
         raise bad_binary("invalid external pg_snapshot data")
     return found
@@ -65,7 +77,8 @@ def _receive_snapshot(data: bytes) -> str:
 
 def _send_snapshot(text: str) -> bytes:
     first, end, running = snapshot_parts(text)
-    return _HEAD.pack(len(running), first, end) + struct.pack(f"!{len(running)}Q", *running)
+    numbers = (struct.pack(f"!{len(some)}Q", *some) for some in copies.slices(running, copies.STRETCH))
+    return copies.joined([_HEAD.pack(len(running), first, end), *numbers])
 
 
 CODECS = (

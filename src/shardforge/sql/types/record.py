@@ -14,11 +14,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from shardforge import copies
+from shardforge.chunks import Pile
 from shardforge.copies import STRETCH
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
+from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array, Record
 from shardforge.storedtypes import COMPOSITE_OIDS
 from shardforge.turns import breathe, parts
@@ -96,13 +98,13 @@ def parse_record(text: str) -> list[str | None]:
     """The fields of record_in's text. Raises: 22P02."""
 
     def malformed(detail: str) -> QueryError:
-        return QueryError(f'malformed record literal: "{text}"', "22P02", detail=detail)
+        return QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
 
-    at = len(text) - len(text.lstrip())
+    at = behind_blanks(text, 0)
     if not text.startswith("(", at):
         raise malformed("Missing left parenthesis.")
     at += 1
-    fields: list[str | None] = []
+    fields: list[str | None] = Pile() if len(text) > STRETCH else []
     while True:
         breathe()
         found, at = _field(text, at)
@@ -112,7 +114,7 @@ def parse_record(text: str) -> list[str | None]:
         if text[at] == ")":
             break
         at += 1
-    if text[at + 1 :].strip():
+    if behind_blanks(text, at + 1) < len(text):
         raise malformed("Junk after right parenthesis.")
     return fields
 
@@ -146,7 +148,7 @@ def check_count(text: str, given: int, wanted: int) -> None:
     """Raises: 22P02 for a literal with more or fewer fields than its type."""
     if given != wanted:
         detail = f"Too {'few' if given < wanted else 'many'} columns."
-        raise QueryError(f'malformed record literal: "{text}"', "22P02", detail=detail)
+        raise QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
 
 
 def composite_fields(settings: TypeSettings, oid: int) -> tuple[tuple[str, int, int], ...]:

@@ -10,13 +10,17 @@ from __future__ import annotations
 import re
 from functools import total_ordering
 from hashlib import blake2b
+from itertools import islice
 from typing import Final
 
+from shardforge.copies import SMALL
+from shardforge.errors import abridged
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
+from shardforge.sql.types.tokens import words
 
 NUMBER_MAX: Final = (1 << 48) - 1
-_TEXT: Final = re.compile(r"\s*\(\s*(\d+)\s*,\s*(\d+)\s*\)\s*")
+_TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\s*+")
 
 
 @total_ordering
@@ -52,7 +56,8 @@ def tid_of(key: bytes, number: int | None) -> Tid:
 
 def parse_tid(text: str) -> Tid:
     """`(block,offset)`. Raises: 22P02."""
-    found = _TEXT.fullmatch(text)
+    # A valid text has five words at most, so a sixth is enough to refuse it.
+    found = _TEXT.fullmatch(text if len(text) <= SMALL else " ".join(map(abridged, islice(words(text), 6))))
     if found is None or int(found[1]) >> 32 or int(found[2]) >> 16:
         raise invalid_input("tid", text)
     return Tid(int(found[1]) << 16 | int(found[2]))
