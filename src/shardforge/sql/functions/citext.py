@@ -8,15 +8,20 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable, Iterator
-from typing import Any
+from itertools import chain, islice
+from typing import Any, Final
 
 from shardforge import copies
 from shardforge.keys import folded
 from shardforge.sql.functions import regexp
+from shardforge.sql.functions.matching import LONG_SOURCE
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import position_of
+from shardforge.sql.functions.text import concatenate, position_of, upper
 from shardforge.sql.types.values import Array
 from shardforge.turns import each
+
+_TWINS: Final = str.maketrans("\u0130\u1fd3\u1fe3\ufb05", "i\u0390\u03b0\ufb06")
+"""Equal without case, though the other case of each has several characters."""
 
 
 def _without_case(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
@@ -33,7 +38,7 @@ implements("citext_smaller")(lambda left, right: min(left, right, key=folded))
 
 
 def _flags(flags: str) -> str:
-    return flags if "c" in flags else flags + "i"
+    return flags if "c" in flags else concatenate(flags, "i")
 
 
 @implements("regexp_match(citext,citext)", "regexp_match(citext,citext,text)")
@@ -72,15 +77,37 @@ def strpos(text: str, part: str) -> int:
     return position_of(folded(text), folded(part))
 
 
+def _caseless(text: str) -> str:
+    """As many characters, which are equal where `re.IGNORECASE` takes them for equal."""
+    return folded(upper(text)).translate(_TWINS)
+
+
+def _fields(text: str, delimiter: str) -> Iterator[str]:
+    """`re.split` at a delimiter in any case, for long texts."""
+    if not delimiter:
+        yield from chain([""], each(text), [""])
+        return
+    start = 0
+    for field in copies.split(copies.changed(text, _caseless), copies.changed(delimiter, _caseless)):
+        yield copies.cut(text, start, start + len(field))
+        start += len(field) + len(delimiter)
+
+
 @implements("replace(citext,citext,citext)")
 def replace(text: str, old: str, new: str) -> str:
     """Text with every `old` replaced."""
-    return re.sub(re.escape(old), lambda _: new, text, flags=re.IGNORECASE) if old else text
+    if not old:
+        return text
+    if len(text) + len(new) > copies.STRETCH or len(old) > LONG_SOURCE:
+        return copies.grown(copies.between(_fields(text, old), new))
+    return re.sub(re.escape(old), lambda _: new, text, flags=re.IGNORECASE)
 
 
 @implements("split_part(citext,citext,integer)")
 def split_part(text: str, delimiter: str, number: int) -> str | None:
     """One of the parts between delimiters; NULL when there are fewer."""
+    if len(text) > copies.STRETCH or len(delimiter) > LONG_SOURCE:
+        return next(islice(_fields(text, delimiter), number - 1, None), None) if number > 0 else None
     parts = re.split(re.escape(delimiter), text, flags=re.IGNORECASE)
     return parts[number - 1] if 1 <= number <= len(parts) else None
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.dateformat_template import (
@@ -39,10 +40,14 @@ from shardforge.sql.types.datetime_calendar import (
 )
 from shardforge.sql.types.datetime_text import apply_precision
 from shardforge.sql.types.datetime_tokens import Problem, refusal
-from shardforge.turns import breathe
+from shardforge.sql.types.tokens import TokenPattern
+from shardforge.turns import breathe, each
 
 _SPACE = " \t\n\r\f\v"
-_INTEGER = re.compile(r"\s*[+-]?\d+")
+_INTEGER = TokenPattern(r"\s*+[+-]?\d+")
+_YEAR_WITH_COMMA = TokenPattern(r"\s*+([+-]?\d{1,4000}),([+-]?\d{1,3})")
+_DIGITS_MAX = 4000
+"""Python refuses to read many more."""
 _HINT = 'If your source string is not fixed-width, try using the "FM" modifier.'
 _SIMPLE = {
     "HH24": "hh",
@@ -99,7 +104,7 @@ class _Reader:
 
     def run(self) -> None:
         exact = False
-        for position, node in enumerate(self.nodes):
+        for position, node in enumerate(each(self.nodes)):
             if self.at >= len(self.text):
                 break
             if not exact and (node.kind is NodeKind.FIELD or position == 0):
@@ -225,7 +230,7 @@ class _Reader:
             self.at += 2
 
     def year_with_comma(self, node: TemplateNode) -> None:
-        match = re.compile(r"\s*([+-]?\d+),([+-]?\d{1,3})").match(self.text, self.at)
+        match = _YEAR_WITH_COMMA.match(self.text, self.at)
         if match is None:
             raise _invalid('invalid input string for "Y,YYY"')
         self.put("year", int(match[1]) * 1000 + int(match[2]), node)
@@ -244,6 +249,7 @@ class _Reader:
     def integer(self, node: TemplateNode, position: int, width: int) -> tuple[int, int]:
         """An integer and how many characters it took."""
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
+            breathe()
             self.at += 1
         start, copy = self.at, self.text[self.at : self.at + width]
         if node.fill or self.ends_before_digits(position):
@@ -268,7 +274,7 @@ class _Reader:
         if not used:
             raise _invalid(f'invalid value "{copy}" for "{node.text}"', "Value must be an integer.")
         self.at += used
-        value = int(digits)
+        value = int(digits) if used <= _DIGITS_MAX else 2**31
         if not -(2**31) <= value < 2**31:
             raise QueryError(
                 f'value for "{node.text}" in source string is out of range',
@@ -279,12 +285,12 @@ class _Reader:
 
     def word(self, node: TemplateNode, names: Sequence[str]) -> int:
         """Which of the names the text goes on with."""
-        rest = self.text[self.at :].lower()
+        rest = self.text[self.at : self.at + max(map(len, names))].lower()
         for index, name in enumerate(names):
             if rest.startswith(name.lower()):
                 self.at += len(name)
                 return index
-        copy = re.split(r"\s", self.text[self.at :], maxsplit=1)[0]
+        copy = re.split(r"\s", self.text[self.at : self.at + copies.SMALL], maxsplit=1)[0]
         raise _invalid(
             f'invalid value "{copy}" for "{node.text}"',
             "The given value did not match any of the allowed values for this field.",

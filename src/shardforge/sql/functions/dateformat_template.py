@@ -7,9 +7,11 @@ Key words are recognized in the spellings PostgreSQL lists (Month, MONTH and mon
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
+from shardforge.chunks import Pile
 from shardforge.turns import breathe
 
 MONTHS = [
@@ -172,9 +174,9 @@ def _keyword(template: str, at: int) -> str:
 
 
 @lru_cache(maxsize=512)
-def parse_template(template: str) -> tuple[TemplateNode, ...]:
+def parse_template(template: str) -> Sequence[TemplateNode]:
     """The nodes of a template, in order."""
-    nodes: list[TemplateNode] = []
+    nodes: list[TemplateNode] = Pile()
     at = 0
     while at < len(template):
         breathe()
@@ -199,7 +201,7 @@ def parse_template(template: str) -> tuple[TemplateNode, ...]:
                 at += 1
             nodes.append(_literal(template[at]))
             at += 1
-    return tuple(nodes)
+    return nodes
 
 
 def _quoted(template: str, at: int, nodes: list[TemplateNode]) -> int:

@@ -34,6 +34,7 @@ from shardforge.sql.types.datetime_calendar import (
 )
 from shardforge.sql.types.interval_text import truncated
 from shardforge.sql.types.values import Interval
+from shardforge.turns import each
 
 
 @dataclass(slots=True)
@@ -276,20 +277,20 @@ _CALENDAR_NUMBERS = frozenset(("IDDD", "IW", "J", "IYYY", "IYY", "IY", "I"))
 
 
 def _write(moment: _Moment, template: str) -> str:
-    out = []
-    for node in parse_template(template):
+    out = ""
+    for node in each(parse_template(template)):
         if node.kind is not NodeKind.FIELD:
-            out.append(node.text)
+            out += node.text
             continue
         name = node.name
         if name in _NAMES:
-            out.append(_NAMES[name](moment, node))
+            out += _NAMES[name](moment, node)
             continue
         if moment.interval and name in _CALENDAR_NUMBERS:
             raise QueryError(f'the field "{node.text}" of an interval is not supported by to_char', "0A000")
         text = _NUMBERS[name](moment, node)
-        out.append(_ordinal(text, node) if text and name != "TZM" else text)
-    return "".join(out)
+        out += _ordinal(text, node) if text and name != "TZM" else text
+    return out
 
 
 def _of_timestamp(local: int) -> _Moment:

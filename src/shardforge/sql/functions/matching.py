@@ -11,9 +11,9 @@ brackets only.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, cached_property, lru_cache
-from typing import Any, Final, Protocol
+from typing import Any, AnyStr, Final, Protocol, TypeVar
 
 import re2
 import regex
@@ -34,7 +34,10 @@ MEMORY_MAX: Final = 4 << 20
 _ESCAPES: Final = re.compile(r"\\(?:u([0-9a-f]{4})|(.))", re.DOTALL)
 _FLAGS: Final = {re.IGNORECASE: "i", re.MULTILINE: "m", re.DOTALL: "s"}
 _NOWHERE: Final = (-1, -1)
+_CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
+"""The bytes of UTF-8 that begin no character."""
 
+T = TypeVar("T")
 Span = tuple[int, int]
 
 
@@ -75,7 +78,7 @@ class Match:
 
     def __getitem__(self, group: int, /) -> str | None:
         begin, end = self._spans[group]
-        return None if begin < 0 else self._text[begin:end]
+        return None if begin < 0 else copies.cut(self._text, begin, end)
 
 
 class Subject:
@@ -85,7 +88,7 @@ class Subject:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self.data = text.encode("utf-8", "surrogatepass")
+        self.data = copies.encoded(text, "surrogatepass")
         self._characters = 0
         self._passed = 0
         """So many characters are so many bytes: the last place that was asked for."""
@@ -98,7 +101,8 @@ class Subject:
             return character
         if character < self._characters:
             self._characters = self._passed = 0
-        self._passed += len(self.text[self._characters : character].encode("utf-8", "surrogatepass"))
+        for piece in _between(self.text, self._characters, character):
+            self._passed += len(piece.encode("utf-8", "surrogatepass"))
         self._characters = character
         return self._passed
 
@@ -108,19 +112,32 @@ class Subject:
             return byte
         if byte < self._passed:
             self._characters = self._passed = 0
-        self._characters += len(self.data[self._passed : byte].decode("utf-8", "surrogatepass"))
+        for piece in _between(self.data, self._passed, byte):
+            self._characters += len(piece.translate(None, _CONTINUATIONS))
         self._passed = byte
         return self._characters
 
 
+def _between(value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
+    """`value[start:end]` in pieces."""
+    if end - start <= copies.SMALL:
+        return (value[start:end],)
+    return (value[at : min(at + copies.SMALL, end)] for at in each(range(start, end, copies.SMALL)))
+
+
 def compiled(source: str, flags: int) -> re.Pattern[str]:
     """`re.compile`. Raises: re.error, OverflowError."""
-    return re.compile(source, flags) if len(source) <= LONG_SOURCE else on_thread(re.compile, source, flags)
+    return _read(re.compile, source, flags)
+
+
+def _read(compiler: Callable[[str, int], T], source: str, flags: int = 0) -> T:
+    """The compilers of `re` and `regex` are written in Python, so a thread that runs one lets the interpreter go."""
+    return compiler(source, flags) if len(source) <= LONG_SOURCE else on_thread(compiler, source, flags)
 
 
 def escaped(text: str) -> str:
     """`re.escape`."""
-    return copies.text_of([re.escape(text[at : at + copies.SMALL]) for at in each(range(0, len(text), copies.SMALL))])
+    return copies.changed(text, re.escape)
 
 
 class Matcher(Protocol):
@@ -263,7 +280,7 @@ class _Limited:
 
     def __init__(self, source: str) -> None:
         self._source = source
-        self._compiled = regex.compile(source)
+        self._compiled = _read(regex.compile, source)
 
     def holds(self, text: str) -> bool:
         """See `Matcher`."""
@@ -284,13 +301,13 @@ class _Limited:
 
     @cached_property
     def _longest(self) -> Any:
-        return regex.compile(self._source, regex.POSIX)
+        return _read(regex.compile, self._source, regex.POSIX)
 
 
 @lru_cache(maxsize=256)
 def _ending(source: str, rest: int) -> Any:
     """The expression for matches after which so many characters follow; what stands there still constrains it."""
-    return regex.compile(f"(?:{source})(?=[\\s\\S]{{{rest}}}\\Z)")
+    return _read(regex.compile, f"(?:{source})(?=[\\s\\S]{{{rest}}}\\Z)")
 
 
 def _limited(method: Callable[..., Any], *args: Any) -> Found | None:

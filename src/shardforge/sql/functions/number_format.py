@@ -13,12 +13,13 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from functools import lru_cache
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.functions.math import numeric_int4
 from shardforge.sql.functions.numeric import numeric_mul, numeric_round
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import EXACT, rescaled
-from shardforge.turns import breathe, each
+from shardforge.turns import breathe, parts
 
 _KEYWORDS = (
     "EEEE",
@@ -69,7 +70,7 @@ def _syntax(message: str) -> QueryError:
 class Picture:
     """A parsed format: its nodes, and what they say about the number as a whole (NUMDesc)."""
 
-    nodes: list[Node] = field(default_factory=list)
+    nodes: list[Node] = field(default_factory=Pile)
     pre: int = 0
     post: int = 0
     multi: int = 0
@@ -250,14 +251,18 @@ class _Writer:
 
     def write(self) -> str:
         """The whole text."""
-        for node, is_keyword in each(self.picture.nodes):
-            if self.finished:
-                break
-            if is_keyword:
-                self._keyword(node)
-            else:
-                self.out.append(node)
-        return "".join(self.out)
+        text = ""
+        for some in parts(self.picture.nodes):
+            for node, is_keyword in some:
+                if self.finished:
+                    break
+                if is_keyword:
+                    self._keyword(node)
+                else:
+                    self.out.append(node)
+            text += "".join(self.out)
+            self.out.clear()
+        return text
 
     def _keyword(self, keyword: str) -> None:
         match keyword:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from decimal import Decimal
 
+from shardforge import copies
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.functions.number_format import Picture, parse_picture
 from shardforge.sql.functions.numeric import numeric_mul
@@ -26,10 +28,10 @@ class _Reader:
     def __init__(self, picture: Picture, text: str) -> None:
         self.picture = picture
         # One step of a digit is a byte, one of a literal a character.
-        self.text = text.encode().decode("latin-1")
+        self.text = copies.changed(text, lambda piece: piece.encode().decode("latin-1"))
         self.at = 0
         self.sign = " "
-        self.digits: list[str] = []
+        self.digits: list[str] = Pile()
         self.before = 0
         self.after = 0
         self.point = False
@@ -43,7 +45,7 @@ class _Reader:
                 self.at += self._width()
             elif self._keyword(node):
                 self.at += 1
-        number = "".join(self.digits)
+        number = copies.enclosed("", self.digits, "", "")
         return self.sign + number.removesuffix(".")
 
     def _keyword(self, keyword: str) -> bool:

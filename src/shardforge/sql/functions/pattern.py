@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 
 from shardforge import copies
+from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
 from shardforge.keys import folded
 from shardforge.sql.functions.matching import compiled, escaped
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types import encodings
 from shardforge.turns import breathe, each
 
 Matcher = Callable[[str], object]
 COMPARED_AT_ONCE = 500_000
 """Characters of a pattern that are compared with a text in some two milliseconds."""
-_PARTS = re.compile(r"(%+)|(_)|\\(.)|([^%_\\]+)", re.DOTALL)
+_PARTS = re.compile(r"(%{1,8192})|(_)|\\(.)|([^%_\\]{1,8192})", re.DOTALL)
+"""A longer run is several parts, so that no match takes long."""
 
 
 @lru_cache(maxsize=1024)
@@ -31,9 +34,9 @@ def like_matcher(pattern: str) -> Matcher:
     What stands between two % takes the first place where it fits, for good: whatever follows, a later place would not
     match more. So a text is read once, however many % there are.
     """
-    if len(pattern) - len(pattern.rstrip("\\")) & 1:
-        return _unfinished(pattern[:-1])
-    pieces = [_Piece()]
+    if len(pattern) - len(copies.right_stripped(pattern, "\\")) & 1:
+        return _unfinished(copies.cut(pattern, 0, len(pattern) - 1))
+    pieces = Pile([_Piece()])
     for part in _PARTS.finditer(pattern):
         breathe()
         many, one, escaped, plain = part.groups(default="")
@@ -42,12 +45,12 @@ def like_matcher(pattern: str) -> Matcher:
         else:
             pieces[-1].add(escaped or plain, any_character=bool(one))
     head, tail = pieces[0], pieces[-1]
-    inner = [piece for piece in pieces[1:-1] if piece.length]
-    if not all(piece.literal for piece in pieces):
+    inner = Pile(piece for piece in each(pieces) if piece.length and piece is not head and piece is not tail)
+    if not all(piece.literal for piece in each(pieces)):
         return head.expression().fullmatch if len(pieces) == 1 else _with_any(head, inner, tail)
     if len(pieces) == 1:
         return partial(operator.eq, head.text)
-    return _with_literals(head.text, [piece.text for piece in inner], tail.text)
+    return _with_literals(head.text, frozen(piece.text for piece in each(inner)), tail.text)
 
 
 class _Piece:
@@ -59,7 +62,7 @@ class _Piece:
         self.length = 0
         self.literal = True
         """Without a _, so that `text` is what it matches."""
-        self._parts: list[str] = []
+        self._parts: list[str] = Pile()
         """Texts, and an empty one for each _."""
 
     def add(self, text: str, *, any_character: bool) -> None:
@@ -71,11 +74,11 @@ class _Piece:
     @property
     def text(self) -> str:
         """It without its _."""
-        return "".join(self._parts)
+        return copies.enclosed("", self._parts, "", "")
 
     def expression(self) -> re.Pattern[str]:
         """It matches texts of one length only, so nothing in it is tried twice."""
-        return compiled("".join([escaped(text) or "." for text in each(self._parts)]), re.DOTALL)
+        return compiled(copies.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
 
     def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
         """Finds its first place between two others. It may be compared at each, so a long text takes many turns."""
@@ -93,7 +96,7 @@ class _Piece:
         return in_steps
 
 
-def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
+def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
     """The matcher of `head%inner%...%tail`."""
     if not inner and not head:
         return lambda text: text.endswith(tail)
@@ -121,7 +124,7 @@ def _with_literals(head: str, inner: list[str], tail: str) -> Matcher:
 def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
     """The same where some piece has a _."""
     begins, ends = head.expression().match, tail.expression().match
-    searches = [piece.search() for piece in each(inner)]
+    searches = frozen(piece.search() for piece in each(inner))
     if len(searches) == 1 and not head.length and not tail.length:
         only = searches[0]
         return lambda text: only(text, 0, len(text))
@@ -142,7 +145,7 @@ def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
 
 def _unfinished(pattern: str) -> Matcher:
     """For a pattern that a lone escape character ends: an error for a text that gets that far, else no match."""
-    reaches = like_matcher(pattern + "_%")
+    reaches = like_matcher(copies.enclosed("", [pattern], "", "_%"))
 
     def match(text: str) -> bool:
         if reaches(text):
@@ -176,10 +179,17 @@ def texticnlike(text: str, pattern: str) -> bool:
     return not like_matcher(folded(pattern))(folded(text))
 
 
+def _characters(data: bytes) -> str:
+    """One for each byte."""
+    if len(data) <= copies.PIECE:
+        return data.decode("latin-1")
+    return copies.grown(map(_characters, copies.slices(data, copies.PIECE)))
+
+
 @implements("bytealike")
 def bytealike(data: bytes, pattern: bytes) -> bool:
     """bytea LIKE bytea, byte by byte."""
-    return textlike(data.decode("latin-1"), pattern.decode("latin-1"))
+    return textlike(_characters(data), _characters(pattern))
 
 
 @implements("byteanlike")
@@ -200,23 +210,23 @@ def like_escape(pattern: str, escape: str) -> str:
     if escape == "\\":
         return pattern
     if not escape:
-        return pattern.replace("\\", "\\\\")
-    out: list[str] = []
+        return copies.replaced(pattern, "\\", "\\\\")
+    out = ""
     after_escape = False
     for char in each(pattern):
         if char == escape and not after_escape:
-            out.append("\\")
+            out += "\\"
             after_escape = True
         else:
-            out.append("\\\\" if char == "\\" and not after_escape else char)
+            out += "\\\\" if char == "\\" and not after_escape else char
             after_escape = False
-    return "".join(out)
+    return out
 
 
 @implements("like_escape_bytea")
 def like_escape_bytea(pattern: bytes, escape: bytes) -> bytes:
     """The pattern with a backslash as its escape byte."""
-    return like_escape(pattern.decode("latin-1"), escape.decode("latin-1")).encode("latin-1")
+    return encodings.encode(like_escape(_characters(pattern), _characters(escape)), "LATIN1")
 
 
 # ---------------------------------------------------------------- SIMILAR TO
@@ -228,7 +238,7 @@ _SIMILAR = {"%": ".*", "_": ".", "(": "(?:", "\\": "\\\\", ".": "\\.", "^": "\\^
 def similar_to_escape(pattern: str, escape: str) -> str:
     """The regular expression of a SIMILAR TO pattern with this escape character (none when empty)."""
     _check_escape(escape)
-    out: list[str] = ["^(?:"]
+    out = "^(?:"
     after_escape = in_class = False
     separators = 0
     for char in each(pattern):
@@ -239,21 +249,21 @@ def similar_to_escape(pattern: str, escape: str) -> str:
                         "SQL regular expression may not contain more than two escape-double-quote separators",
                         "2200C",
                     )
-                out.append("){1,1}?(" if separators == 0 else "){1,1}(?:")
+                out += "){1,1}?(" if separators == 0 else "){1,1}(?:"
                 separators += 1
             else:
-                out.append("\\" + char)
+                out += "\\" + char
             after_escape = False
         elif char == escape:
             after_escape = True
         elif in_class:
-            out.append("\\\\" if char == "\\" else char)
+            out += "\\\\" if char == "\\" else char
             in_class = char != "]"
         else:
-            out.append(_SIMILAR.get(char, char))
+            out += _SIMILAR.get(char, char)
             in_class = char == "["
-    out.append(")$")
-    return "".join(out)
+    out += ")$"
+    return out
 
 
 implements("similar_to_escape_1")(lambda pattern: similar_to_escape(pattern, "\\"))

@@ -18,12 +18,15 @@ from functools import lru_cache, partial
 
 import re2
 
+from shardforge import copies
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.letters import CLASSES, character_set
-from shardforge.sql.functions.matching import Found, Matcher, Subject, compiled, for_re2, matcher
+from shardforge.sql.functions.matching import Found, Matcher, Subject, compiled, escaped, for_re2, matcher
 from shardforge.sql.functions.regex_options import Flags, without_comments
 from shardforge.sql.functions.submatches import LONGER, SHORTER, Branches, Dissection, Part, tree_of
-from shardforge.turns import ROWS, breathe
+from shardforge.sql.types.values import in_order
+from shardforge.turns import ROWS, breathe, each
 
 REPEAT_MAX = 255
 SHORT = 500
@@ -116,7 +119,7 @@ class _Parser:
         return self.source.startswith(text, self.at)
 
     def expression(self, *, nested: bool) -> _Node:
-        branches = [self.branch(nested=nested)]
+        branches = Pile([self.branch(nested=nested)])
         while self.peek("|"):
             self.at += 1
             branches.append(self.branch(nested=nested))
@@ -318,17 +321,18 @@ class _Parser:
                 return _Node(_CONSTRAINTS[constraint], 0, 0, constraint=True)
         negated = self.peek("^")
         self.at += negated
-        items: list[str] = []
+        items: list[str] = Pile()
         first = True
         while first or not self.peek("]"):
             if self.at >= len(self.source):
                 raise invalid("brackets [] not balanced")
             items.append(self.bracket_item())
             first = False
+            breathe()
         self.at += 1
         if negated and not self.flags.dot_newline:
             items.append(r"\n")
-        return _Node(f"[{'^' if negated else ''}{''.join(items)}]", 1, 1)
+        return _Node(copies.enclosed("[^" if negated else "[", items, "", "]"), 1, 1)
 
     def bracket_item(self) -> str:
         if self.peek("[:"):
@@ -440,30 +444,30 @@ def _sequence(parts: list[_Node]) -> _Node:
 
 
 def _alternatives(branches: list[_Node]) -> _Node:
-    parts = tuple(branch.branches[0] for branch in branches)
-    literal = all(branch.literal is not None for branch in branches)
+    parts = tuple(branch.branches[0] for branch in each(branches))
+    literal = all(branch.literal is not None for branch in each(branches))
     if literal:
         # Longest first is PostgreSQL's preference, and for literals it can be had by order.
-        branches = sorted(branches, key=lambda branch: -branch.shortest)
+        branches = Pile(in_order(branches, lambda branch: -branch.shortest))
     longest: int | None = 0
-    for branch in branches:
+    for branch in each(branches):
         longest = None if longest is None or branch.longest is None else max(longest, branch.longest)
-    fixed = len({(branch.shortest, branch.longest) for branch in branches}) == 1 and branches[0].fixed
-    inner_captures = any(branch.capturing for branch in branches)
-    beginnings = {branch.first for branch in branches}
+    fixed = len({(branch.shortest, branch.longest) for branch in each(branches)}) == 1 and branches[0].fixed
+    inner_captures = any(branch.capturing for branch in each(branches))
+    beginnings = {branch.first for branch in each(branches)}
     exclusive = None not in beginnings and len(beginnings) == len(branches)
     return _Node(
-        "|".join(branch.text for branch in branches),
-        min(branch.shortest for branch in branches),
+        "|".join(branch.text for branch in each(branches)),
+        min(branch.shortest for branch in each(branches)),
         longest,
         greedy=None if fixed else True,
         capturing=inner_captures,
-        mixed=any(branch.mixed or branch.greedy is False for branch in branches),
+        mixed=any(branch.mixed or branch.greedy is False for branch in each(branches)),
         competing=not (exclusive or literal or (fixed and not inner_captures))
-        or any(branch.competing for branch in branches),
-        constraint=any(branch.constraint for branch in branches),
-        ends_text=all(branch.ends_text for branch in branches),
-        choices=sum(branch.choices for branch in branches) + (not exclusive),
+        or any(branch.competing for branch in each(branches)),
+        constraint=any(branch.constraint for branch in each(branches)),
+        ends_text=all(branch.ends_text for branch in each(branches)),
+        choices=sum(branch.choices for branch in each(branches)) + (not exclusive),
         branches=parts,
     )
 
@@ -567,7 +571,7 @@ def compile_regex(source: str, options: str = "") -> Regex:
     if (flags.expanded or "(?#" in body) and not flags.quote:
         body = without_comments(body, expanded=flags.expanded)
     if flags.quote:
-        root, groups, lazy = _Node(re.escape(body), len(body), len(body), branches=((),)), 0, False
+        root, groups, lazy = _Node(escaped(body), len(body), len(body), branches=((),)), 0, False
     else:
         parser = _Parser(body, flags)
         root = parser.expression(nested=False)

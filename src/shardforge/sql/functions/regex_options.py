@@ -9,6 +9,7 @@ import re
 from dataclasses import dataclass
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.turns import each
 
 _COMMENT = r"(\\.|\[\^?\]?(?:\[:.*?:\]|\[\..*?\.\]|\[=.*?=\]|\\.|[^\]])*+\])|\(\?#[^)]*\)"
 """In the group: what only looks like a comment, in an escape or brackets."""
@@ -33,7 +34,7 @@ class Flags:
 
     def apply(self, letters: str) -> None:
         """Take option letters; 22023 for one that is none, 0A000 for one without a counterpart."""
-        for letter in letters:
+        for letter in each(letters):
             match letter:
                 case "i":
                     self.ignore_case = True

@@ -6,15 +6,19 @@ Source: PostgreSQL 15, src/backend/utils/adt/regexp.c and replace_text_regexp in
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Final
 
+from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.matching import Found
 from shardforge.sql.functions.pattern import similar_to_escape
 from shardforge.sql.functions.regex import Regex, compile_regex
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
+from shardforge.turns import breathe
 
 
 @implements("textregexeq", "nameregexeq")
@@ -75,7 +79,7 @@ implements("regexp_match_no_flags")(lambda text, pattern: regexp_match(text, pat
 @implements("regexp_matches")
 def regexp_matches(text: str, pattern: str, flags: str) -> Iterator[Array]:
     """The submatches of the first match, or of all with g."""
-    regex = compile_regex(pattern, flags.replace("g", ""))
+    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
     for found in regex.matches(text, captures=True):
         yield _row(found, regex.groups)
         if "g" not in flags:
@@ -156,7 +160,7 @@ def regexp_substr(text: str, pattern: str, start: int = 1, n: int = 1, flags: st
         raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
     regex = compile_regex(pattern, _without_global(flags, "regexp_substr()"))
     span = _nth_span(regex, text, start, n, group)
-    return None if span is None else text[span[0] : span[1]]
+    return None if span is None else copies.cut(text, *span)
 
 
 @implements("textregexsubstr")
@@ -177,35 +181,50 @@ implements("substring(text,text,text)")(
 # ---------------------------------------------------------------- replacing
 
 
-_REFERENCE = re.compile(r"\\(?:([1-9])|(&)|(\\))")
+_REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for n in range(1, 10)}}
+"""What a character means behind a backslash."""
 
 
-def _expanded(replacement: str, found: Found, groups: int) -> str:
-    def expand(reference: re.Match[str]) -> str:
-        if reference[1]:
-            number = int(reference[1])
-            return (found[number] or "") if number <= groups else ""
-        return found[0] if reference[2] else "\\"
+def _parts(replacement: str) -> Iterator[str | int]:
+    """Its plain texts, and the numbers of the submatches between them: 0 for the whole match."""
+    done = at = 0
+    while (at := copies.find(replacement, "\\", at)) >= 0:
+        meant = _REFERENCES.get(replacement[at + 1 : at + 2])
+        if meant is not None:
+            if done < at:
+                yield copies.cut(replacement, done, at)
+            yield meant
+            done = at + 2
+        at += 2
+        breathe()
+    if done < len(replacement):
+        yield copies.cut(replacement, done, len(replacement))
 
-    return _REFERENCE.sub(expand, replacement)
+
+@lru_cache(maxsize=64)
+def _template(replacement: str) -> tuple[Sequence[str | int], bool]:
+    """Its parts, and whether a submatch is among them."""
+    parts = frozen(_parts(replacement))
+    return parts, any(isinstance(part, int) and part for part in parts)
 
 
-def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> str:
-    """With the n-th match replaced, or every one when n is 0."""
-    plain = "\\" not in replacement
-    captures = not plain and re.search(r"\\[1-9]", replacement) is not None
-    out: list[str] = []
+def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> Iterator[str]:
+    """The pieces of the text with the n-th match replaced, or every one when n is 0."""
+    template, captures = _template(replacement) if "\\" in replacement else ((replacement,), False)
     done = 0
     for count, found in enumerate(regex.matches(text, start, captures=captures), 1):
         if n and count < n:
             continue
-        out.append(text[done : found.start()])
-        out.append(replacement if plain else _expanded(replacement, found, regex.groups))
+        yield copies.cut(text, done, found.start())
+        for part in template:
+            if isinstance(part, str):
+                yield part
+            elif part <= regex.groups:
+                yield found[part] or ""
         done = found.end()
         if n:
             break
-    out.append(text[done:])
-    return "".join(out)
+    yield copies.cut(text, done, len(text))
 
 
 @implements("textregexreplace", "textregexreplace_noopt")
@@ -218,8 +237,8 @@ def textregexreplace(text: str, pattern: str, replacement: str, flags: str = "")
             hint="If you meant to use regexp_replace() with a start parameter, cast the fourth argument to "
             "integer explicitly.",
         )
-    regex = compile_regex(pattern, flags.replace("g", ""))
-    return _replaced(text, regex, replacement, 0, 0 if "g" in flags else 1)
+    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
+    return copies.grown(_replaced(text, regex, replacement, 0, 0 if "g" in flags else 1))
 
 
 @implements(
@@ -234,9 +253,9 @@ def textregexreplace_extended(
     _positive(start, "start")
     if n is not None and n < 0:
         raise QueryError(f'invalid value for parameter "n": {n}', "22023")
-    regex = compile_regex(pattern, flags.replace("g", ""))
+    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
     wanted = (0 if "g" in flags else 1) if n is None else n
-    return _replaced(text, regex, replacement, start - 1, wanted)
+    return copies.grown(_replaced(text, regex, replacement, start - 1, wanted))
 
 
 # ---------------------------------------------------------------- splitting
@@ -246,7 +265,7 @@ def textregexreplace_extended(
 def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[str]:
     """What lies between the matches; empty matches at the ends or just after a match do not count."""
     regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_table()"))
-    return iter(_split(regex, text))
+    return _split(regex, text)
 
 
 @implements("regexp_split_to_array", "regexp_split_to_array_no_flags")
@@ -256,15 +275,13 @@ def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
     return Array(_split(regex, text))
 
 
-def _split(regex: Regex, text: str) -> list[str]:
-    parts: list[str] = []
+def _split(regex: Regex, text: str) -> Iterator[str]:
     done = 0
     for found in regex.matches(text):
         begin, end = found.span()
         # Degenerate matches at the ends of the text, or where the last match ended, split nothing.
         if begin == end and (begin >= len(text) or end <= done):
             continue
-        parts.append(text[done:begin])
+        yield copies.cut(text, done, begin)
         done = end
-    parts.append(text[done:])
-    return parts
+    yield copies.cut(text, done, len(text))

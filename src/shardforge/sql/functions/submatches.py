@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.matching import Match, Span, Subject, linear
+from shardforge.turns import each
 
 DISSECTED_MAX: Final = 20_000
 """Bytes of one match that are taken apart: the time grows with their square."""
@@ -71,13 +72,13 @@ def _times(text: str, low: int, high: int | None) -> str:
 
 def tree_of(branches: Branches) -> Tree:
     """The branches of an expression, or of a group, as one part."""
-    made = [_branch(branch) for branch in branches]
+    made = [_branch(branch) for branch in each(branches)]
     if len(made) == 1:
         return made[0]
     flags = LONGER
-    for branch in made:
+    for branch in each(made):
         flags |= _up(flags | branch.flags)
-    text = "|".join(f"(?:{branch.text})" for branch in made)
+    text = "|".join(f"(?:{branch.text})" for branch in each(made))
     return Tree("|" if _up(flags) else "", text, flags, tuple(made) if _up(flags) else ())
 
 

@@ -6,18 +6,20 @@ Source: PostgreSQL 15, contrib/pg_trgm/trgm_op.c.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
+from itertools import chain
 from typing import Any, Final
 
 from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.keys import folded
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each
+from shardforge.turns import ROWS, breathe, each
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _IN_WORD: Final = re.compile(r"[^\W_]*+")
@@ -29,34 +31,35 @@ _LIMITS: Final = {
 }
 
 
-def words_of(text: str) -> list[str]:
+def words_of(text: str) -> Iterator[str]:
     """The words of a text, without regard to case."""
+    text, end = folded(text), 0
     if len(text) <= copies.SMALL:
-        found: list[str] = _WORD.findall(folded(text))
-        return found
-    text, found, end = folded(text), [], 0
+        yield from each(_WORD.findall(text))
+        return
     while (start := copies.run_end(_BETWEEN, text, end)) < len(text):
         end = copies.run_end(_IN_WORD, text, start)
-        found.append(copies.cut(text, start, end))
+        yield copies.cut(text, start, end)
         breathe()
-    return found
 
 
-def pieces_of(word: str) -> list[str]:
-    """The pieces of a word, in order."""
-    padded = f"  {word} "
-    return [padded[at : at + 3] for at in each(range(len(padded) - 2))]
+def pieces_of(word: str) -> Iterable[str]:
+    """The pieces of a word, in order. Only the first has a blank in its middle, and only the last at its end."""
+    if len(word) <= ROWS:
+        padded = f"  {word} "
+        return [padded[at : at + 3] for at in range(len(word) + 1)]
+    long = copies.enclosed("  ", [word], "", " ")
+    return (long[at : at + 3] for at in each(range(len(word) + 1)))
 
 
-def word_trigrams(text: str) -> Iterator[list[str]]:
-    """The pieces of each word of a text."""
-    return map(pieces_of, each(words_of(text)))
+def _all_pieces(text: str) -> Iterator[str]:
+    return chain.from_iterable(map(pieces_of, words_of(text)))
 
 
 @lru_cache(maxsize=1024)
 def trigrams(text: str) -> frozenset[str]:
     """The different pieces of a text."""
-    return frozenset(piece for word in word_trigrams(text) for piece in word)
+    return frozenset(_all_pieces(text))
 
 
 def fixed_words(pattern: str) -> Iterator[tuple[str, bool, bool]]:
@@ -108,12 +111,7 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
     tell how many different ones are in it.
     """
     wanted = trigrams(needle)
-    pieces: list[str] = []
-    begins, ends = set[int](), set[int]()
-    for word in word_trigrams(text):
-        begins.add(len(pieces))
-        pieces += word
-        ends.add(len(pieces) - 1)
+    pieces = frozen(_all_pieces(text))
     if not wanted or not pieces:
         return 0.0
     count = len(wanted)
@@ -127,14 +125,14 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
                 different += 1
                 shared += found
             last[piece] = upper
-        if not (upper in ends if strict else found):
+        if not (piece[2] == " " if strict else found):
             continue
         if lower < 0:
             lower, different = upper, 1
         now = _likeness(shared, count, different)
         before, left_different, left_shared = lower, different, shared
         for start in each(range(lower, upper + 1)):
-            if not strict or start in begins:
+            if not strict or pieces[start][1] == " ":
                 other = _likeness(left_shared, count, left_different)
                 if other > now:
                     now, lower, different, shared = other, start, left_different, left_shared
@@ -142,7 +140,7 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
                 left_different -= 1
                 left_shared -= pieces[start] in wanted
         best = max(best, now)
-        for start in range(before, lower):
+        for start in each(range(before, lower)):
             if last.get(pieces[start]) == start:
                 del last[pieces[start]]
     return best
