@@ -10,15 +10,15 @@ import hashlib
 import hmac
 import re
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
 from shardforge import copies
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import concatenate
+from shardforge.sql.functions.text import concatenate, cycled
 from shardforge.turns import breathe, on_thread
 
 RANDOM_BYTES_MAX: Final = 1024
@@ -34,6 +34,7 @@ def as_bytes(value: str | bytes) -> bytes:
 
 
 def _hash(name: str) -> Callable[..., Any]:
+    name = abridged(name)
     if name.lower() not in hashlib.algorithms_available or name.lower().startswith("shake"):
         raise QueryError(f'Cannot use "{name}": No such hash algorithm', "22023")
     return partial(hashlib.new, name.lower(), usedforsecurity=False)
@@ -49,7 +50,10 @@ def digest(data: str | bytes, name: str) -> bytes:
 @implements("pg_hmac")
 def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
     """The keyed digest of data."""
-    made: bytes = digested(partial(hmac.new, as_bytes(key), digestmod=_hash(name)), as_bytes(data)).digest()
+    make, key = _hash(name), as_bytes(key)
+    if len(key) > copies.SMALL:  # HMAC's first step for a key that is longer than a block
+        key = digested(make, key).digest()
+    made: bytes = digested(partial(hmac.new, key, digestmod=make), as_bytes(data)).digest()
     return made
 
 
@@ -62,7 +66,7 @@ def crypt(password: str, salt: str) -> str:
     if salt[:3] in ("$2a", "$2y", "$2b") and salt[3:4] == "$":
         return on_thread(_blowfish, password, salt)
     if salt.startswith("$1$"):
-        return _md5(password.encode(), salt[3:].partition("$")[0][:8].encode())
+        return _md5(copies.encoded(password), salt[3:11].partition("$")[0].encode())
     if salt.startswith("$2") or len(salt) < 2 or salt[0] not in _ITOA64 + "_" or salt[1] not in _ITOA64:
         raise QueryError("invalid salt", "22023")
     raise unsupported("crypt() with DES", hint="Use gen_salt('bf').")
@@ -81,25 +85,22 @@ def _blowfish(password: str, salt: str) -> str:
 def _md5(password: bytes, salt: bytes) -> str:
     """FreeBSD's scheme: a thousand rounds of MD5, and an alphabet of its own."""
     hash_of = partial(hashlib.md5, usedforsecurity=False)
+    join: Callable[[Sequence[bytes]], bytes] = b"".join if len(password) <= copies.SMALL else copies.joined
 
-    def md5(data: bytes) -> bytes:
+    def md5(*pieces: bytes) -> bytes:
         breathe()
-        made: bytes = digested(hash_of, data).digest()
+        made: bytes = digested(hash_of, join(pieces)).digest()
         return made
 
-    inner = md5(password + salt + password)
-    first = password + b"$1$" + salt + (inner * (len(password) // 16 + 1))[: len(password)]
-    length = len(password)
+    inner, length = md5(password, salt, password), len(password)
+    first = [password, b"$1$", salt, *cycled(inner, length)]
     while length:
-        first += b"\0" if length & 1 else password[:1]
+        first.append(b"\0" if length & 1 else password[:1])
         length >>= 1
-    final = md5(first)
+    final = md5(*first)
     for number in range(1000):
-        odd = number & 1
-        mixed = password if odd else final
-        mixed += salt if number % 3 else b""
-        mixed += password if number % 7 else b""
-        final = md5(mixed + (final if odd else password))
+        head, tail = (password, final) if number & 1 else (final, password)
+        final = md5(head, salt if number % 3 else b"", password if number % 7 else b"", tail)
     order = ((0, 6, 12), (1, 7, 13), (2, 8, 14), (3, 9, 15), (4, 10, 5))
     text = "".join(_base64(final[a] << 16 | final[b] << 8 | final[c], 4) for a, b, c in order)
     return f"$1${salt.decode()}${text}{_base64(final[11], 2)}"
@@ -112,7 +113,7 @@ def _base64(value: int, count: int) -> str:
 @implements("pg_gen_salt", "pg_gen_salt_rounds")
 def gen_salt(kind: str, rounds: int = 0) -> str:
     """A new salt for `crypt`. Raises: 22023."""
-    kind = kind.lower()
+    kind = abridged(kind).lower()
     if kind in ("des", "xdes"):
         raise unsupported(f"gen_salt('{kind}')", hint="Use gen_salt('bf').")
     if kind not in ("bf", "md5"):
@@ -137,6 +138,7 @@ def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
     from cryptography.hazmat.primitives.ciphers import Cipher, modes
     from cryptography.hazmat.primitives.ciphers.algorithms import AES
 
+    name = abridged(name)
     found = _CIPHER.fullmatch(name.lower())
     if found is None:
         raise QueryError(f'Cannot use "{name}": No such cipher algorithm', "22023")
@@ -147,7 +149,7 @@ def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
             raise QueryError("encrypt error: Key was too big", "39000")
         algorithm, block = AES(key.ljust(size, b"\0")), 16
     else:
-        algorithm, block = Blowfish((key or b"\0").ljust(4, b"\0")[:56]), 8
+        algorithm, block = Blowfish(key[:56].ljust(4, b"\0")), 8
     mode: Any = modes.ECB() if found[2] == "ecb" else modes.CBC(start[:block].ljust(block, b"\0"))
     return Cipher(algorithm, mode), block, found[3] != "none"
 

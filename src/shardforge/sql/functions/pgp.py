@@ -12,17 +12,24 @@ import hashlib
 import re
 import secrets
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import cache, partial
-from typing import Any, Final
+from itertools import chain
+from typing import Final
+
+import regex
 
 from shardforge import copies
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.functions.encoding import digested, encode_base64
+from shardforge.sql.functions import sequoia
+from shardforge.sql.functions.encoding import decode_base64, digested, encode_base64
+from shardforge.sql.functions.matching import SECONDS_MAX
 from shardforge.sql.functions.pgcrypto import as_bytes, feedback
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.tokens import check_short
+from shardforge.sql.functions.text import concatenate
+from shardforge.sql.types.tokens import check_short, group_of, patiently
 from shardforge.sql.types.values import Array
+from shardforge.turns import on_thread
 
 _CIPHERS: Final = {"aes": (7, 16), "aes128": (7, 16), "aes192": (8, 24), "aes256": (9, 32)}
 """cipher-algo -> (its number, bytes in its key)."""
@@ -72,9 +79,9 @@ def encrypt_for_password(data: str | bytes, password: str, options: str = "") ->
         raise QueryError("Unsupported cipher algorithm", "39000")
     number, size = cipher
     salt = secrets.token_bytes(8)
-    repeated = salt + password.encode()
-    total = max(65536, len(repeated))
-    key = digested(hashlib.sha256, (repeated * -(-total // len(repeated)))[:total]).digest()[:size]
+    repeated = concatenate(salt, copies.encoded(password))
+    hashed = repeated if len(repeated) >= 65536 else (repeated * -(-65536 // len(repeated)))[:65536]
+    key = digested(hashlib.sha256, hashed).digest()[:size]
     kind = b"t" if isinstance(data, str) else b"b"
     plain = _compressed(_packet(11, kind, bytes(5), as_bytes(data)), chosen.get("compress-algo", "0"))
     start = secrets.token_bytes(16)
@@ -85,11 +92,10 @@ def encrypt_for_password(data: str | bytes, password: str, options: str = "") ->
     return copies.joined([_packet(3, bytes((4, number, 3, _SHA256)), salt, bytes((_COUNT,))), secret])
 
 
-def _opened(read: Callable[[], Any]) -> bytes:
-    try:
-        data: bytes = read().bytes
-    except (RuntimeError, ValueError, TypeError):
-        raise QueryError("Wrong key or corrupt data", "39000") from None
+def _opened(task: bytes, message: bytes, key: bytes, password: str) -> bytes:
+    data = sequoia.call(task, message, key, copies.encoded(password))
+    if data is None:
+        raise QueryError("Wrong key or corrupt data", "39000")
     return data
 
 
@@ -103,10 +109,8 @@ def _text(data: bytes) -> str:
 @implements("pgp_sym_decrypt_bytea")
 def decrypt_with_password(message: bytes, password: str, options: str = "") -> bytes:
     """What a message for a password holds. Raises: 39000."""
-    import pysequoia
-
     _options(options)
-    return _opened(lambda: pysequoia.decrypt(message, passwords=[password]))
+    return _opened(sequoia.WITH_PASSWORD, message, b"", password)
 
 
 @implements("pgp_sym_decrypt_text")
@@ -118,25 +122,18 @@ def decrypt_text_with_password(message: bytes, password: str, options: str = "")
 @implements("pgp_pub_encrypt_text", "pgp_pub_encrypt_bytea")
 def encrypt_for_key(data: str | bytes, key: bytes, options: str = "") -> bytes:
     """A message that the secret key of a public one opens."""
-    import pysequoia
-
     _options(options)
-    try:
-        made: bytes = pysequoia.encrypt(as_bytes(data), recipients=[pysequoia.Cert.from_bytes(key)], armor=False)
-    except (RuntimeError, ValueError):
-        raise QueryError("No encryption key found", "39000") from None
+    made = sequoia.call(sequoia.ENCRYPT, as_bytes(data), key)
+    if made is None:
+        raise QueryError("No encryption key found", "39000")
     return made
 
 
 @implements("pgp_pub_decrypt_bytea")
 def decrypt_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> bytes:
     """What a message for a public key holds. Raises: 39000."""
-    import pysequoia
-
     _options(options)
-    return _opened(
-        lambda: pysequoia.decrypt(message, decryptor=pysequoia.Tsk.from_bytes(key).decryptor(password or None))
-    )
+    return _opened(sequoia.WITH_KEY, message, key, password)
 
 
 @implements("pgp_pub_decrypt_text")
@@ -147,8 +144,8 @@ def decrypt_text_with_key(message: bytes, key: bytes, password: str = "", option
 
 # ---------------------------------------------------------------- armor
 
-_ARMOR: Final = re.compile(
-    r"-----BEGIN PGP ([A-Z ]+)-----\s*?\n((?:[^\n]+\n)*?)\s*\n"
+_ARMOR: Final = regex.compile(
+    r"-----BEGIN PGP ([A-Z ]+)-----\s*?\n((?:[^\n]+\n)*?)[^\S\n]*+\n"
     r"([A-Za-z0-9+/=\s]*?)\n=([A-Za-z0-9+/]{4})\s*\n-----END PGP \1-----"
 )
 
@@ -179,32 +176,51 @@ def _checksum(data: bytes) -> bytes:
 def armor(data: bytes, keys: Array | None = None, values: Array | None = None) -> str:
     """Data as text, with headers."""
     headers = zip(keys.elements, values.elements, strict=False) if keys is not None and values is not None else ()
-    first = "".join(["-----BEGIN PGP MESSAGE-----\n", *(f"{key}: {value}\n" for key, value in headers), "\n"])
+    first = copies.grown(chain.from_iterable((str(key), ": ", str(value), "\n") for key, value in headers))
     lines = encode_base64(data)
     last = f"={base64.b64encode(_checksum(data)).decode()}\n-----END PGP MESSAGE-----\n"
-    return copies.enclosed(first, [lines], "", last if lines[-1:] in ("", "\n") else "\n" + last)
+    return copies.enclosed(
+        "-----BEGIN PGP MESSAGE-----\n", [first, lines], "\n", last if lines[-1:] in ("", "\n") else "\n" + last
+    )
 
 
-def _armored(text: str) -> re.Match[str]:
-    found = _ARMOR.search(text.replace("\r\n", "\n"))
+def _corrupt() -> QueryError:
+    return QueryError("Corrupt ascii-armor", "39000")
+
+
+def _armored(text: str) -> tuple[str, str, str]:
+    """Its lines of headers, its data and its checksum."""
+    text = copies.replaced(text, "\r\n", "\n")
+    seconds = SECONDS_MAX + len(text) / copies.PIECE  # only what is no armor makes the search try many ways
+    try:
+        if len(text) <= copies.SMALL:
+            found = patiently(_ARMOR.search, text, seconds_max=seconds)
+        else:
+            found = on_thread(partial(_ARMOR.search, concurrent=True, timeout=seconds), text)
+    except TimeoutError:
+        found = None
     if found is None:
-        raise QueryError("Corrupt ascii-armor", "39000")
-    return found
+        raise _corrupt()
+    return group_of(found, 2), group_of(found, 3), found[4]
 
 
 @implements("pg_dearmor")
 def dearmor(text: str) -> bytes:
     """The data of an armored text. Raises: 39000."""
-    found = _armored(text)
-    data = base64.b64decode(found[3])
-    if base64.b64decode(found[4]) != _checksum(data):
-        raise QueryError("Corrupt ascii-armor", "39000")
+    _, symbols, checksum = _armored(text)
+    try:
+        data = base64.b64decode(symbols) if len(symbols) <= copies.PIECE else decode_base64(symbols)
+    except (ValueError, QueryError):
+        raise _corrupt() from None
+    if base64.b64decode(checksum) != _checksum(data):
+        raise _corrupt()
     return data
 
 
 @implements("pgp_armor_headers")
 def armor_headers(text: str) -> Iterator[tuple[str, str]]:
     """(key, value) of each header. Raises: 39000."""
-    for line in _armored(text)[2].splitlines():
-        key, _, value = line.partition(": ")
-        yield key, value
+    headers = _armored(text)[0]
+    for line in headers.splitlines() if len(headers) <= copies.SMALL else filter(None, copies.split(headers, "\n")):
+        at = copies.find(line, ": ")
+        yield (line, "") if at < 0 else (copies.cut(line, 0, at), copies.cut(line, at + 2, len(line)))

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import uuid
+from collections.abc import Callable
+from functools import partial
+from typing import Any
 
+from shardforge import copies
+from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.text import concatenate
+
+
+def _of_name(version: int, make: Callable[..., Any], space: bytes, name: str) -> bytes:
+    digest = digested(partial(make, usedforsecurity=False), concatenate(space, copies.encoded(name))).digest()
+    return uuid.UUID(bytes=digest[:16], version=version).bytes
+
 
 implements("uuid_nil")(lambda: bytes(16))
 implements("uuid_ns_dns")(lambda: uuid.NAMESPACE_DNS.bytes)
@@ -13,8 +26,8 @@ implements("uuid_ns_url")(lambda: uuid.NAMESPACE_URL.bytes)
 implements("uuid_ns_oid")(lambda: uuid.NAMESPACE_OID.bytes)
 implements("uuid_ns_x500")(lambda: uuid.NAMESPACE_X500.bytes)
 implements("uuid_generate_v1")(lambda: uuid.uuid1().bytes)
-implements("uuid_generate_v3")(lambda space, name: uuid.uuid3(uuid.UUID(bytes=space), name).bytes)
-implements("uuid_generate_v5")(lambda space, name: uuid.uuid5(uuid.UUID(bytes=space), name).bytes)
+implements("uuid_generate_v3")(partial(_of_name, 3, hashlib.md5))
+implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
 
 
 @implements("uuid_generate_v1mc")
