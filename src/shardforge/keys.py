@@ -20,21 +20,22 @@ numeric. Source: PostgreSQL 15 comparison functions (array_cmp, interval_cmp, ti
 from __future__ import annotations
 
 import hashlib
-import json
 import math
 import struct
 import zlib
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from shardforge.copies import STRETCH, changed
+from shardforge import copies
+from shardforge.copies import PIECE, STRETCH, changed
 from shardforge.errors import unsupported
+from shardforge.json_texts import lexemes_text, pairs_text
 from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import parts
+from shardforge.turns import ROWS, breathe, parts
 
 Encode = Callable[[Any], bytes]
 KeyEncoder = Callable[[Sequence[Any]], bytes]
@@ -99,10 +100,18 @@ def _numeric(value: Decimal) -> bytes:
 
 def _bytes(value: bytes) -> bytes:
     """Zero bytes escaped, so that the terminator is below every continuation."""
-    return value.replace(b"\x00", b"\x00\xff") + b"\x00\x00"
+    if len(value) > PIECE:
+        return copies.joined([*[_escaped(piece) for piece in copies.slices(value, PIECE)], b"\x00\x00"])
+    return _escaped(value) + b"\x00\x00"
+
+
+def _escaped(value: bytes) -> bytes:
+    return value.replace(b"\x00", b"\x00\xff")
 
 
 def _text(value: str) -> bytes:
+    if len(value) > PIECE:
+        return _bytes(copies.encoded(value))
     return value.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x00"
 
 
@@ -123,7 +132,22 @@ def _citext(value: str) -> bytes:
 
 
 def _hstore(value: object) -> bytes:
-    return _text(json.dumps(value, ensure_ascii=False))
+    return _text(pairs_text(value))
+
+
+def _tsvector(value: object) -> bytes:
+    return _text(lexemes_text(value))
+
+
+def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
+    """`head + b"".join(items)`, with a breath now and then."""
+    pieces = [head]
+    if count <= ROWS:
+        pieces.extend(items)
+    else:
+        left = iter(items)
+        pieces.extend([copies.joined(list(islice(left, len(part)))) for part in parts(range(count))])
+    return copies.joined(pieces)
 
 
 def _json_part(tree: Any) -> bytes:
@@ -134,12 +158,22 @@ def _json_part(tree: Any) -> bytes:
         return b"\x02" + _text(tree)
     if isinstance(tree, bool):
         return b"\x04\x01" if tree else b"\x04\x00"
-    if isinstance(tree, dict):
-        pairs = [_text(key) + _json_part(item) for key, item in tree.items()]
-        return b"\x06" + _pack_u32(len(pairs)) + b"".join(pairs)
-    if isinstance(tree, list | tuple):
-        return b"\x05" + _pack_u32(len(tree)) + b"".join(map(_json_part, tree))
-    return b"\x03" + _numeric(Decimal(tree))
+    if isinstance(tree, (Decimal, int)):
+        return b"\x03" + _numeric(Decimal(tree))
+    return _json_container(tree)
+
+
+def _json_container(tree: Any) -> bytes:
+    """Its type stays Any: compiled code would read a long object's length from the dictionary that it derives from."""
+    breathe()
+    count = len(tree)
+    if hasattr(tree, "items"):
+        return _all(b"\x06" + _pack_u32(count), count, map(_json_member, tree.items()))
+    return _all(b"\x05" + _pack_u32(count), count, map(_json_part, tree))
+
+
+def _json_member(member: tuple[str, Any]) -> bytes:
+    return _text(member[0]) + _json_part(member[1])
 
 
 def _jsonb(value: Any) -> bytes:
@@ -182,7 +216,7 @@ _PAYLOADS: Final[dict[str, Encode]] = {
     "bpchar": _bpchar,
     "citext": _citext,
     "hstore": _hstore,
-    "tsvector": _hstore,
+    "tsvector": _tsvector,
     "jsonb": _jsonb,
     "bytea": _bytes,
     "date": _int,
@@ -277,13 +311,14 @@ def width_classes(oid: int) -> tuple[float, ...]:
 def _array_payload(element: Encode) -> Encode:
     """Elements, then their number (by the terminator), dimensions and bounds: array_cmp's order."""
 
+    def marked(item: Any) -> bytes:
+        return _NULL_LAST if item is None else _VALUE + element(item)
+
     def encode(value: Any) -> bytes:
-        parts = [_NULL_LAST if item is None else _VALUE + element(item) for item in value.elements]
-        parts.append(_END)
-        parts.append(bytes((len(value.dims),)))
+        parts = [_all(b"", len(value.elements), map(marked, value.elements)), _END, bytes((len(value.dims),))]
         parts.extend(_pack_u32(size) for size in value.dims)
         parts.extend(_pack_u32(bound + 0x8000_0000) for bound in value.lower)
-        return b"".join(parts)
+        return copies.joined(parts)
 
     return encode
 
@@ -300,6 +335,13 @@ def _range_payload(bound: Encode) -> Encode:
         return b"\x01" + first + last
 
     return encode
+
+
+def _multirange_payload(ranges: Encode) -> Encode:
+    def marked(value: Any) -> bytes:
+        return _VALUE + ranges(value)
+
+    return lambda value: _all(b"", len(value) + 1, chain(map(marked, value), (_END,)))
 
 
 @lru_cache(maxsize=1024)
@@ -321,8 +363,7 @@ def _payload(oid: int) -> Encode:
     if subtype_of(oid):
         return _range_payload(_payload(subtype_of(oid)))
     if range_of(oid):
-        ranges = _payload(range_of(oid))
-        return lambda value: b"".join([_VALUE + ranges(part) for part in value]) + _END
+        return _multirange_payload(_payload(range_of(oid)))
     if is_shape(oid):
         return _shape_payload(_SHAPES[kind_of(oid)])
     payload = _PAYLOADS.get(kind_of(oid))
@@ -358,8 +399,18 @@ def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
         return lambda value: null if value is None else _pack_tagged(2, value + _BIAS)
     payload = _payload(oid)
     if descending:
-        return lambda value: null if value is None else _VALUE + payload(value).translate(_COMPLEMENT)
-    return lambda value: null if value is None else _VALUE + payload(value)
+        return lambda value: null if value is None else _marked(_complement(payload(value)))
+    return lambda value: null if value is None else _marked(payload(value))
+
+
+def _marked(payload: bytes) -> bytes:
+    return _VALUE + payload if len(payload) <= PIECE else copies.joined([_VALUE, payload])
+
+
+def _complement(payload: bytes) -> bytes:
+    if len(payload) <= PIECE:
+        return payload.translate(_COMPLEMENT)
+    return copies.joined([_complement(piece) for piece in copies.slices(payload, PIECE)])
 
 
 def encode_column(

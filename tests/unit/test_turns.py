@@ -16,7 +16,8 @@ from shardforge.adapters import pacing
 from shardforge.node import Node
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
-from shardforge.sql.types.values import Jsonb, LongJsonb
+from shardforge.sql.types.long_trees import LongList
+from shardforge.sql.types.values import Jsonb
 from tests.inprocess import run, running_node, session_of
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
@@ -103,9 +104,9 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
 
     many = 5 * pacing.BURIED_AT_ONCE
     alive = weakref.WeakSet[Leaf]()
-    document = LongJsonb({"a": [{"b": Leaf(number)} for number in range(many)], "c": ["kept"]})
-    alive.update(item["b"] for item in document.value["a"])
-    other = Jsonb(document.value["c"])
+    document = Jsonb(LongList([[{"b": Leaf(number)} for number in range(many)], ["kept"]]))
+    alive.update(item["b"] for item in document.value[0])
+    other = Jsonb(document.value[1])
     del document
     left = [len(alive)]
     while alive:

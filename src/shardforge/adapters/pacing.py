@@ -11,6 +11,7 @@ import asyncio
 import gc
 from collections.abc import Callable, Coroutine, Iterator
 from math import inf
+from sys import getrefcount
 from threading import get_ident
 from time import perf_counter
 from typing import Any, Final, TypeVar
@@ -127,6 +128,8 @@ class ClockPacer(turns.Pacer):
         self._idle: list[Stack] = []
         self._graves: list[Iterator[None]] = []
         """What is freed little by little."""
+        self._trees: list[Any] = []
+        """What is left of buried trees. They have one grave, because each grave takes turns of its own."""
 
     def paced(self, coroutine: Coroutine[Any, Any, T]) -> _Paced:
         """See `turns.paced`."""
@@ -213,17 +216,20 @@ class ClockPacer(turns.Pacer):
 
     def bury_tree(self, tree: Any) -> None:
         """See `turns.bury_tree`."""
-        if get_ident() == self._loop_thread:
-            self._bury(_freed_tree([tree]))
+        if get_ident() == self._loop_thread and (self._trees or self._bury(_freed_trees(self._trees))):
+            self._trees.append(tree)
+            if isinstance(tree, list):
+                turns.hide(tree)  # one that buries itself as it goes is young again to the garbage collector
 
-    def _bury(self, freed: Iterator[None]) -> None:
+    def _bury(self, freed: Iterator[None]) -> bool:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:  # the program ends
-            return
+            return False
         self._graves.append(freed)
         if len(self._graves) == 1:
             loop.call_soon(self._free_some)
+        return True
 
     def _free_some(self) -> None:
         for _ in self._graves[0]:
@@ -250,13 +256,39 @@ def _freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
         yield
 
 
-def _freed_tree(left: list[Any]) -> Iterator[None]:
-    """Each container goes after its items have been taken over. None is changed, as others may have it too."""
+def _freed_trees(left: list[Any]) -> Iterator[None]:
     while left:
-        for _ in range(min(BURIED_AT_ONCE, len(left))):
-            item = left.pop()
-            if isinstance(item, list):
-                left += item
-            elif isinstance(item, dict):
-                left += item.values()
+        for _ in range(BURIED_AT_ONCE):
+            if left:
+                _free_last(left)
         yield
+
+
+def _references(left: list[Any]) -> int:
+    return getrefcount(left[-1])
+
+
+_ALONE: Final = _references([object()])
+"""The count for an item that only its list has. It is measured, because compiled code may count otherwise."""
+
+
+def _free_last(left: list[Any]) -> None:
+    """A container gives up a few items at a time, and goes when it is empty. One that others have stays as it is."""
+    others = _references(left) > _ALONE
+    item = left.pop()
+    if others:
+        return
+    if isinstance(item, list):
+        some = item[-turns.ROWS :]
+        del item[-turns.ROWS :]
+        if len(some) == turns.ROWS:
+            left.append(item)
+        left.extend(some)
+    elif type(item) is dict:
+        if len(item) <= turns.ROWS:
+            left.extend(item.values())
+        else:
+            left.append(item)
+            left.extend([item.popitem() for _ in range(turns.ROWS)])
+    elif type(item) is tuple:
+        left.extend(item)

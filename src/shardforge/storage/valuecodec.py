@@ -15,17 +15,19 @@ import json
 import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from functools import lru_cache
-from itertools import accumulate, chain
+from functools import lru_cache, partial
+from itertools import accumulate, chain, starmap
 from json.encoder import encode_basestring
 from math import prod
 from typing import Any, Final, NamedTuple
 
 from shardforge import copies
 from shardforge.chunks import CHUNK, frozen
+from shardforge.copies import STRETCH
 from shardforge.errors import unsupported
+from shardforge.json_texts import json_string, lexemes_text, pairs_text
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import breathe, bury, each, parts
+from shardforge.turns import ROWS, breathe, each
 
 Convert = Callable[[Any], Any]
 
@@ -51,10 +53,9 @@ class _Classes:
     interval: Callable[[int, int, int], Any] = staticmethod(lambda *parts: parts)
     timetz: Callable[[int, int], Any] = staticmethod(lambda *parts: parts)
     jsonb: Callable[[Any], Any] = staticmethod(lambda tree: (tree,))
-    long_jsonb = jsonb
+    long_json: Callable[[str], Any] = staticmethod(partial(json.loads, parse_float=Decimal, parse_int=Decimal))
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any] = staticmethod(lambda *parts: parts)
     range: Callable[[int, Any, Any], Any] = staticmethod(lambda *parts: parts)
-    multirange: Callable[[Sequence[Any]], Any] = staticmethod(lambda ranges: ranges)
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any] = staticmethod(lambda *parts: parts)
 
 
@@ -63,18 +64,19 @@ def use_classes(
     interval: Callable[[int, int, int], Any],
     timetz: Callable[[int, int], Any],
     jsonb: Callable[[Any], Any],
-    long_jsonb: Callable[[Any], Any],
+    long_json: Callable[[str], Any],
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any],
     range: Callable[[int, Any, Any], Any],
-    multirange: Callable[[Sequence[Any]], Any],
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any],
 ) -> None:
-    """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree) or, of a long text,
-    long_jsonb(tree), array(elements, dims, lower), range(flags, lower, upper), multirange(ranges) and
-    record(fields, types, names)."""
+    """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree),
+    array(elements, dims, lower), range(flags, lower, upper) and record(fields, types, names).
+
+    `long_json(text)` reads the tree of a long JSON text, and breathes.
+    """
     _Classes.interval, _Classes.timetz = interval, timetz
-    _Classes.jsonb, _Classes.long_jsonb, _Classes.array = jsonb, long_jsonb, array
-    _Classes.range, _Classes.multirange, _Classes.record = range, multirange, record
+    _Classes.jsonb, _Classes.long_json, _Classes.array = jsonb, long_json, array
+    _Classes.range, _Classes.record = range, record
 
 
 # ---- fixed ---------------------------------------------------------------------------------------
@@ -141,12 +143,18 @@ def fixed(oid: int) -> Fixed | None:
 # ---- variable ------------------------------------------------------------------------------------
 
 
-def _decode_pairs(data: bytes) -> tuple[tuple[str, str | None], ...]:
-    return tuple([(key, value) for key, value in json.loads(data)])
+def _decode_pairs(data: bytes) -> Sequence[tuple[str, str | None]]:
+    return frozen(map(tuple, _json_tree(data)))
 
 
-def _decode_lexemes(data: bytes) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    return tuple([(lexeme, tuple(places)) for lexeme, places in json.loads(data)])
+def _encode_lexemes(vector: Any) -> bytes:
+    return copies.encoded(lexemes_text(vector, ","))
+
+
+def _decode_lexemes(data: bytes) -> Sequence[tuple[str, tuple[int, ...]]]:
+    if len(data) <= _LARGE_JSON:
+        return frozen([(lexeme, tuple(places)) for lexeme, places in json.loads(data)])
+    return frozen((lexeme, tuple(map(int, places))) for lexeme, places in _json_tree(data))
 
 
 def _decode_numeric(data: bytes) -> Decimal:
@@ -155,65 +163,42 @@ def _decode_numeric(data: bytes) -> Decimal:
 
 def _json_text(tree: Any) -> str:
     """JSON text of a jsonb tree; numbers keep their digits."""
-    match tree:
-        case None:
-            return "null"
-        case True:
-            return "true"
-        case False:
-            return "false"
-        case str():
-            return encode_basestring(tree)
-        case Decimal() | int():
-            return str(tree)
-        case dict():
-            breathe()
-            members = [f"{encode_basestring(key)}:{_json_text(item)}" for key, item in tree.items()]
-            inside = ",".join(members)
-            breathe()
-            return "{" + inside + "}"
-        case list() | tuple():
-            items = [_json_text(item) for part in parts(tree) for item in part]
-            text = copies.enclosed("[", items, ",", "]")
-            bury(items)
-            return text
+    if isinstance(tree, str):
+        return encode_basestring(tree) if len(tree) <= STRETCH else json_string(tree)
+    if tree is None:
+        return "null"
+    if isinstance(tree, bool):
+        return "true" if tree else "false"
+    if isinstance(tree, (Decimal, int)):
+        return str(tree)
+    breathe()
+    if isinstance(tree, dict):
+        if type(tree) is dict:
+            members: Sequence[str] = [f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items()]
+        else:  # a long one, which breathes
+            members = frozen(f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items())
+        return copies.enclosed("{", members, ",", "}")
+    if isinstance(tree, (list, tuple)):
+        items = list(map(_json_text, tree)) if len(tree) <= ROWS else frozen(map(_json_text, each(tree)))
+        return copies.enclosed("[", items, ",", "]")
     raise AssertionError(f"a jsonb tree holds no {type(tree).__name__}")
 
 
 _LARGE_JSON: Final = 100_000
-"""Characters that are read in about a millisecond."""
+"""Bytes that are read in about a millisecond."""
 _parse_json: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, strict=False).decode
 
 
-def _number(text: str) -> Decimal:
-    breathe()
-    return Decimal(text)
+def _json_tree(data: bytes) -> Any:
+    return _parse_json(data.decode()) if len(data) <= _LARGE_JSON else _Classes.long_json(copies.decoded(data))
 
 
-def _object(found: dict[str, Any]) -> dict[str, Any]:
-    breathe()
-    return found
+def _encode_points(points: Any, head: bytes = b"") -> bytes:
+    return copies.joined([head, *[b"".join(starmap(_TWO_FLOATS.pack, some)) for some in copies.slices(points, CHUNK)]])
 
 
-def _decode_jsonb(data: bytes) -> Any:
-    text = copies.decoded(data)
-    if len(text) <= _LARGE_JSON:
-        return _Classes.jsonb(_parse_json(text))
-    decoder = json.JSONDecoder(parse_float=_number, parse_int=_number, object_hook=_object, strict=False)
-    return _Classes.long_jsonb(decoder.decode(text))
-
-
-def _encode_points(points: Any) -> bytes:
-    return b"".join([_TWO_FLOATS.pack(x, y) for part in parts(points) for x, y in part])
-
-
-def _decode_points(data: bytes) -> Any:
-    found: list[Any] = []
-    step = _POINTS_AT_ONCE * _TWO_FLOATS.size
-    for start in range(0, len(data), step):
-        found += _TWO_FLOATS.iter_unpack(data[start : start + step])
-        breathe()
-    return tuple(found)
+def _decode_points(data: bytes, start: int = 0) -> Any:
+    return frozen(_TWO_FLOATS.iter_unpack(memoryview(data)[start:]))
 
 
 def _encode_cube(corners: Any) -> bytes:
@@ -225,23 +210,22 @@ def _decode_cube(data: bytes) -> Any:
     return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
 
 
-_POINTS_AT_ONCE: Final = 10_000
 _TEXT: Final = Variable(copies.encoded, copies.decoded)
 _VARIABLE: Final[dict[str, Variable]] = {
     "text": _TEXT,
     "bpchar": _TEXT,
     "json": _TEXT,
     "citext": _TEXT,
-    "tsvector": Variable(
-        lambda value: json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(), _decode_lexemes
-    ),
-    "hstore": Variable(lambda value: json.dumps(value, ensure_ascii=False).encode(), _decode_pairs),
+    "tsvector": Variable(_encode_lexemes, _decode_lexemes),
+    "hstore": Variable(lambda value: copies.encoded(pairs_text(value)), _decode_pairs),
     "bytea": Variable(bytes, bytes),
     "numeric": Variable(lambda value: str(value).encode(), _decode_numeric),
-    "jsonb": Variable(lambda value: copies.encoded(_json_text(value.value)), _decode_jsonb),
+    "jsonb": Variable(
+        lambda value: copies.encoded(_json_text(value.value)), lambda data: _Classes.jsonb(_json_tree(data))
+    ),
     "path": Variable(
-        lambda path: bytes((path[0],)) + _encode_points(path[1]),
-        lambda data: (data[0] == 1, _decode_points(data[1:])),
+        lambda path: _encode_points(path[1], bytes((path[0],))),
+        lambda data: (data[0] == 1, _decode_points(data, 1)),
     ),
     "polygon": Variable(_encode_points, _decode_points),
     "cube": Variable(_encode_cube, _decode_cube),
@@ -354,7 +338,7 @@ def _multirange(ranges: Variable) -> Variable:
 
     def decode(data: bytes) -> Any:
         (count,) = _COUNT.unpack_from(data)
-        return _Classes.multirange(decode_all(data, _COUNT.size, count, b""))
+        return decode_all(data, _COUNT.size, count, b"")
 
     return Variable(lambda value: copies.joined([_COUNT.pack(len(value)), *encode_all(value)]), decode)
 

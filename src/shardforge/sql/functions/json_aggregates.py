@@ -16,7 +16,9 @@ from shardforge.sql.functions.json_build import json_writer, jsonb_builder, key_
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.json import ordered_object, quote
+from shardforge.sql.types.long_trees import LongList
 from shardforge.sql.types.values import Jsonb
+from shardforge.turns import ROWS
 
 
 class _State:
@@ -25,6 +27,11 @@ class _State:
     def __init__(self, ctx: EvalContext) -> None:
         self.settings = ctx.settings
         self.parts: list[Any] = []
+
+    def add(self, part: Any) -> None:
+        if len(self.parts) == ROWS:  # even so few may be documents of some size
+            self.parts = LongList(self.parts)
+        self.parts.append(part)
 
 
 def _null_key(message: str) -> QueryError:
@@ -38,7 +45,7 @@ def _json_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImpleme
     spread = types.is_array(oid) or oid == oids.RECORD or types.is_row_type(oid)
 
     def step(state: _State, value: Any) -> _State:
-        state.parts.append("null" if value is None else write(state.settings, value))
+        state.add("null" if value is None else write(state.settings, value))
         return state
 
     def final(state: _State) -> str | None:
@@ -53,7 +60,7 @@ def _jsonb_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplem
     build = jsonb_builder(arg_types[0])
 
     def step(state: _State, value: Any) -> _State:
-        state.parts.append(None if value is None else build(state.settings, value))
+        state.add(None if value is None else build(state.settings, value))
         return state
 
     def final(state: _State) -> Jsonb | None:
@@ -71,7 +78,7 @@ def _json_object_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggregate
             raise _null_key("field name must not be null")
         name = quote(key_text(state.settings, key_type, key))
         item = "null" if value is None else write(state.settings, value)
-        state.parts.append(f"{name} : {item}")
+        state.add(f"{name} : {item}")
         return state
 
     def final(state: _State) -> str | None:
@@ -88,7 +95,7 @@ def _jsonb_object_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggregat
         if key is None:
             raise _null_key("field name must not be null")
         name = key_text(state.settings, key_type, key)
-        state.parts.append((name, None if value is None else build(state.settings, value)))
+        state.add((name, None if value is None else build(state.settings, value)))
         return state
 
     def final(state: _State) -> Jsonb | None:

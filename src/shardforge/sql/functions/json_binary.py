@@ -17,6 +17,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.json import format_tree
+from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.values import Array, Jsonb, JsonTree
 from shardforge.turns import breathe, parts
 
@@ -78,6 +79,7 @@ def _element(value: Jsonb, index: int) -> Any:
 
 def array_index(text: str) -> int | None:
     """The array index a path element means, or None."""
+    text = shortened(text)
     match = _INTEGER.fullmatch(text)
     index = int(text) if match else None
     return index if index is not None and -(2**31) <= index < 2**31 else None
@@ -163,7 +165,7 @@ for _name, _operator in (
 @implements("jsonb_cmp")
 def jsonb_cmp(a: Jsonb, b: Jsonb) -> int:
     """-1, 0 or 1."""
-    return (a.sort_key() > b.sort_key()) - (a.sort_key() < b.sort_key())
+    return (b < a) - (a < b)
 
 
 def _same_scalar(a: JsonTree, b: JsonTree) -> bool:

@@ -7,15 +7,19 @@ and setPath, setPathObject, setPathArray of src/backend/utils/adt/jsonfuncs.c.
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Container, Iterable, Sequence
+from itertools import chain, repeat
+from typing import Any
 
 from shardforge import copies
-from shardforge.errors import QueryError
+from shardforge.chunks import frozen
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.json_binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json import format_tree, ordered_object, quote
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, members_of
-from shardforge.turns import breathe, each
+from shardforge.sql.types.long_trees import LongList, LongObject, is_long, like, list_of, object_of, spliced
+from shardforge.sql.types.values import Array, Jsonb, JsonTree
+from shardforge.turns import breathe
 
 _INDENT = "    "
 
@@ -25,8 +29,12 @@ def concat(a: Jsonb, b: Jsonb) -> Jsonb:
     """a || b: objects merge, anything else becomes one array."""
     left, right = a.value, b.value
     if isinstance(left, dict) and isinstance(right, dict):
-        return Jsonb(ordered_object([*members_of(left), *members_of(right)]))
-    return Jsonb([*_as_list(left), *_as_list(right)])
+        return Jsonb(ordered_object(_both(left, right, chain(left.items(), right.items()))))
+    return Jsonb(_both(left, right, chain(_as_list(left), _as_list(right))))
+
+
+def _both(left: JsonTree, right: JsonTree, items: Iterable[Any]) -> list[Any]:
+    return LongList(items) if is_long(left) or is_long(right) else list_of(items)
 
 
 def _as_list(tree: JsonTree) -> list[JsonTree]:
@@ -41,7 +49,7 @@ def _refuse_scalar(value: Jsonb, message: str) -> None:
 @implements("jsonb_delete")
 def delete(value: Jsonb, key: str) -> Jsonb:
     """value - 'key': a key of an object, or equal strings of an array."""
-    return _delete_all(value, {key})
+    return _delete_all(value, (key,))
 
 
 @implements("jsonb_delete_array")
@@ -49,16 +57,28 @@ def delete_array(value: Jsonb, keys: Array) -> Jsonb:
     """value - keys."""
     if len(keys.dims) > 1:
         raise QueryError("wrong number of array subscripts", "2202E")
-    return _delete_all(value, {key for key in each(keys.elements) if key is not None})
+    return _delete_all(value, keys.members(None))
 
 
-def _delete_all(value: Jsonb, keys: set[str]) -> Jsonb:
+def _delete_all(value: Jsonb, keys: Container[str]) -> Jsonb:
     _refuse_scalar(value, "cannot delete from scalar")
     tree = value.value
     if isinstance(tree, dict):
-        return Jsonb({key: item for key, item in members_of(tree) if key not in keys})
+        return Jsonb(_without(tree, keys))
     assert isinstance(tree, list), "scalars were refused"
-    return Jsonb([item for item in each(tree) if not (isinstance(item, str) and item in keys)])
+    return Jsonb(like(tree, (item for item in tree if not (isinstance(item, str) and item in keys))))
+
+
+def _without(tree: dict[str, JsonTree], keys: Container[str]) -> JsonTree:
+    if not is_long(tree):
+        return {key: item for key, item in tree.items() if key not in keys}
+    return object_of(LongList(member for member in tree.items() if member[0] not in keys))
+
+
+def _with_member(tree: dict[str, JsonTree], key: str, item: JsonTree) -> JsonTree:
+    if isinstance(tree, LongObject):
+        return tree.with_member(key, item)
+    return {**tree, key: item} if key in tree else ordered_object([*tree.items(), (key, item)])
 
 
 @implements("jsonb_delete_idx")
@@ -72,7 +92,7 @@ def delete_index(value: Jsonb, index: int) -> Jsonb:
     if not -len(tree) <= index < len(tree):
         return value
     index %= len(tree)
-    return Jsonb(tree[:index] + tree[index + 1 :])
+    return Jsonb(spliced(tree, index, index + 1))
 
 
 class _Change(enum.Enum):
@@ -128,27 +148,27 @@ class _Setter:
         last = level == len(self.path) - 1
         if key in tree:
             if not last:
-                return {**tree, key: self.apply(tree[key], level + 1)}
+                return _with_member(tree, key, self.apply(tree[key], level + 1))
             if self.change is _Change.DELETE:
-                return {k: v for k, v in members_of(tree) if k != key}
+                return _without(tree, (key,))
             if self.change.inserts:
                 raise QueryError(
                     "cannot replace existing key",
                     "22023",
                     hint="Try using the function jsonb_set to replace key value.",
                 )
-            return {**tree, key: self.new}
+            return _with_member(tree, key, self.new)
         if last and self.change.creates:
-            return ordered_object([*members_of(tree), (key, self.new)])
+            return _with_member(tree, key, self.new)
         if not last and self.change is _Change.ASSIGN:
-            return ordered_object([*members_of(tree), (key, self.missing(level + 1))])
+            return _with_member(tree, key, self.missing(level + 1))
         return tree
 
     def in_array(self, tree: list[JsonTree], level: int) -> JsonTree:
         text = self.key(level)
         found = array_index(text)
         if found is None:
-            raise QueryError(f'path element at position {level + 1} is not an integer: "{text}"', "22P02")
+            raise QueryError(f'path element at position {level + 1} is not an integer: "{abridged(text)}"', "22P02")
         last = level == len(self.path) - 1
         index = found + len(tree) if found < 0 else found
         if 0 <= index < len(tree):
@@ -157,27 +177,25 @@ class _Setter:
             return self.beyond(tree, found, index, level)
         if not last or not self.change.creates:
             return tree
-        return [self.new, *tree] if index < 0 else [*tree, self.new]
+        place = 0 if index < 0 else len(tree)
+        return spliced(tree, place, place, self.new)
 
     def at_index(self, tree: list[JsonTree], index: int, level: int) -> JsonTree:
-        before, item, after = tree[:index], tree[index], tree[index + 1 :]
         if level < len(self.path) - 1:
-            return [*before, self.apply(item, level + 1), *after]
+            return spliced(tree, index, index + 1, self.apply(tree[index], level + 1))
         if self.change is _Change.DELETE:
-            return before + after
-        if self.change is _Change.INSERT_BEFORE:
-            return [*before, self.new, item, *after]
-        if self.change is _Change.INSERT_AFTER:
-            return [*before, item, self.new, *after]
-        return [*before, self.new, *after]
+            return spliced(tree, index, index + 1)
+        if self.change.inserts:
+            place = index + (self.change is _Change.INSERT_AFTER)
+            return spliced(tree, place, place, self.new)
+        return spliced(tree, index, index + 1, self.new)
 
     def beyond(self, tree: list[JsonTree], found: int, index: int, level: int) -> JsonTree:
         """Subscript assignment past the end fills the gap with nulls."""
         if index < 0:
             raise QueryError(f"path element at position {level + 1} is out of range: {found}", "22023")
-        gap: list[JsonTree] = [None] * (index - len(tree))
-        last = level == len(self.path) - 1
-        return [*tree, *gap, self.new if last else self.missing(level + 1)]
+        item = self.new if level == len(self.path) - 1 else self.missing(level + 1)
+        return _both(tree, item, chain(tree, repeat(None, index - len(tree)), (item,)))
 
     def missing(self, level: int) -> JsonTree:
         """The containers that the rest of the path needs, around the new value."""
@@ -187,7 +205,7 @@ class _Setter:
         index = array_index(key)
         if index is None:
             return {key: self.missing(level + 1)}
-        return [*([None] * index), self.missing(level + 1)]
+        return list_of(chain(repeat(None, index), (self.missing(level + 1),)))
 
 
 def _change(value: Jsonb, path: Array, new: JsonTree, change: _Change) -> Jsonb:
@@ -279,10 +297,12 @@ def assign_subscript(
 
 def _without_nulls(tree: JsonTree) -> JsonTree:
     breathe()
+    if isinstance(tree, LongObject):
+        return object_of(LongList((key, _without_nulls(item)) for key, item in tree.items() if item is not None))
     if isinstance(tree, dict):
         return {key: _without_nulls(item) for key, item in tree.items() if item is not None}
     if isinstance(tree, list):
-        return [_without_nulls(item) for item in tree]
+        return like(tree, map(_without_nulls, tree))
     return tree
 
 
@@ -296,10 +316,10 @@ def _pretty(tree: JsonTree, indent: str) -> str:
     breathe()
     inner = indent + _INDENT
     if isinstance(tree, dict):
-        lines = [f"{inner}{quote(key)}: {_pretty(item, inner)}" for key, item in tree.items()]
+        lines = frozen(f"{inner}{quote(key)}: {_pretty(item, inner)}" for key, item in tree.items())
         opening, closing = "{", "}"
     elif isinstance(tree, list):
-        lines = [inner + _pretty(item, inner) for item in tree]
+        lines = frozen(inner + _pretty(item, inner) for item in tree)
         opening, closing = "[", "]"
     else:
         return format_tree(tree)

@@ -7,18 +7,18 @@ they are NaN or infinite; a record becomes an object by its field names. Source:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.array import nested
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.datetime_text import (
     format_date,
@@ -26,9 +26,10 @@ from shardforge.sql.types.datetime_text import (
     format_timestamptz,
 )
 from shardforge.sql.types.json import format_jsonb, json_number, ordered_object, parse_tree, quote
+from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.timezone import session_zone
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, LongJsonb, Record
-from shardforge.turns import bury, each
+from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.turns import each
 
 Writer = Callable[[TypeSettings, Any], str]
 Builder = Callable[[TypeSettings, Any], JsonTree]
@@ -96,12 +97,17 @@ def _write_item(write: Writer, settings: TypeSettings, value: Any) -> str:
 def _write_array(write: Writer, settings: TypeSettings, value: Array, separator: str) -> str:
     if not value.dims:
         return "[]"
-    texts = ["null" if item is None else write(settings, item) for item in each(value.elements)]
-    for size in reversed(value.dims[1:]):
-        texts = [copies.enclosed("[", texts[i : i + size], ",", "]") for i in each(range(0, len(texts), size))]
-    found = copies.enclosed("[", texts, separator, "]")
-    bury(texts)
-    return found
+    texts = frozen("null" if item is None else write(settings, item) for item in each(value.elements))
+    return copies.enclosed(
+        "[", _folded(texts, value.dims, lambda some: copies.enclosed("[", some, ",", "]")), separator, "]"
+    )
+
+
+def _folded(items: Sequence[Any], dims: Sequence[int], join: Callable[[Sequence[Any]], Any]) -> Sequence[Any]:
+    """The items of an array's first dimension, made of row-major ones by `join`."""
+    for size in reversed(dims[1:]):
+        items = frozen(map(join, copies.slices(items, size)))
+    return items
 
 
 def _write_record(settings: TypeSettings, value: Any) -> str:
@@ -151,9 +157,8 @@ def _number_builder(oid: int) -> Builder:
 
 def _array_builder(build: Builder) -> Builder:
     def make(settings: TypeSettings, value: Array) -> JsonTree:
-        items = [None if item is None else build(settings, item) for item in each(value.elements)]
-        tree: JsonTree = nested(items, value.dims, lambda some: some) if value.dims else []
-        return tree
+        items = frozen(None if item is None else build(settings, item) for item in each(value.elements))
+        return list_of(_folded(items, value.dims, list_of))
 
     return make
 
@@ -182,9 +187,7 @@ def to_json(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]
 def to_jsonb(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jsonb]:
     """Any value as jsonb."""
     build = jsonb_builder(arg_types[0])
-    if not types.is_array(arg_types[0]):
-        return lambda ctx, value: Jsonb(build(ctx.settings, value))
-    return lambda ctx, value: (Jsonb if len(value) <= copies.STRETCH else LongJsonb)(build(ctx.settings, value))
+    return lambda ctx, value: Jsonb(build(ctx.settings, value))
 
 
 @implements("row_to_json", context=True)
@@ -366,7 +369,7 @@ def _checked_keys(pairs: Iterable[tuple[Any, Any]]) -> Iterator[tuple[str, str |
 
 
 def _json_of_pairs(pairs: Iterator[tuple[str, str | None]]) -> str:
-    parts = [f"{quote(k)} : {'null' if v is None else quote(v)}" for k, v in pairs]
+    parts = frozen(f"{quote(k)} : {'null' if v is None else quote(v)}" for k, v in pairs)
     return copies.enclosed("{", parts, ", ", "}")
 
 
@@ -385,10 +388,10 @@ def json_object_two_arg(keys: Array, values: Array) -> str:
 @implements("jsonb_object")
 def jsonb_object(array: Array) -> Jsonb:
     """A jsonb object of text in an array of alternating keys and values, or of pairs."""
-    return Jsonb(ordered_object(list(_pairs(array))))
+    return Jsonb(ordered_object(list_of(_pairs(array))))
 
 
 @implements("jsonb_object_two_arg")
 def jsonb_object_two_arg(keys: Array, values: Array) -> Jsonb:
     """A jsonb object of text from keys and values."""
-    return Jsonb(ordered_object(list(_two_arrays(keys, values))))
+    return Jsonb(ordered_object(list_of(_two_arrays(keys, values))))

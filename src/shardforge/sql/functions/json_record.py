@@ -8,10 +8,11 @@ Source: PostgreSQL 15, section 9.16, and populate_record of jsonfuncs.c.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
+from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import as_text, bad_parameter, type_name
@@ -24,6 +25,7 @@ from shardforge.sql.types.json import format_tree
 from shardforge.sql.types.json_text import Node, scan
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.turns import each
 
 _FUNCTIONS = frozenset(("json_to_record", "jsonb_to_record", "json_to_recordset", "jsonb_to_recordset"))
 _POPULATING = frozenset(
@@ -39,42 +41,64 @@ class Column(NamedTuple):
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class _Item:
-    """A JSON value of either type: its kind, its JSON text, its text as ->> gives it, its parts."""
+class _TreeItem:
+    """A jsonb value. Its texts and parts are made when a column asks for them."""
 
-    kind: str
-    json: str
-    text: str
-    items: tuple[_Item, ...] = ()
-    fields: tuple[tuple[str, _Item], ...] = ()
+    __slots__ = ("_tree", "kind")
+
+    def __init__(self, tree: JsonTree) -> None:
+        self._tree: Any = tree
+        self.kind = type_name(tree)
+
+    def __len__(self) -> int:
+        return len(self._tree)
+
+    def json(self) -> str:
+        return format_tree(self._tree)
+
+    def text(self) -> str:
+        """As ->> gives it."""
+        return as_text(self._tree) or ""
+
+    def items(self) -> Iterator[_Item]:
+        return map(_TreeItem, each(self._tree))
+
+    def fields(self, names: Collection[str]) -> dict[str, _Item]:
+        """Those with these names."""
+        return {name: _TreeItem(self._tree[name]) for name in names if name in self._tree}
 
 
-def _of_node(node: Node, text: str) -> _Item:
-    written = text[node.start : node.end]
-    return _Item(
-        node.kind,
-        written,
-        node.text if node.kind == "string" else written,
-        tuple(_of_node(item, text) for item in node.items),
-        tuple((name, _of_node(item, text)) for name, item in node.fields),
-    )
+class _TextItem:
+    """The same of json."""
+
+    __slots__ = ("_document", "_node", "kind")
+
+    def __init__(self, node: Node, document: str) -> None:
+        self._node = node
+        self._document = document
+        self.kind = node.kind
+
+    def __len__(self) -> int:
+        return len(self._node.items)
+
+    def json(self) -> str:
+        return copies.cut(self._document, self._node.start, self._node.end)
+
+    def text(self) -> str:
+        return self._node.text if self.kind == "string" else self.json()
+
+    def items(self) -> Iterator[_Item]:
+        return (_TextItem(item, self._document) for item in each(self._node.items))
+
+    def fields(self, names: Collection[str]) -> dict[str, _Item]:
+        return {name: _TextItem(item, self._document) for name, item in self._node.fields if name in names}
 
 
-def _of_tree(tree: JsonTree) -> _Item:
-    return _Item(
-        type_name(tree),
-        format_tree(tree),
-        as_text(tree) or "",
-        tuple(map(_of_tree, tree)) if isinstance(tree, list) else (),
-        tuple((k, _of_tree(v)) for k, v in tree.items()) if isinstance(tree, dict) else (),
-    )
+_Item: TypeAlias = _TreeItem | _TextItem
 
 
 def _read(value: str | Jsonb) -> _Item:
-    if isinstance(value, Jsonb):
-        return _of_tree(value.value)
-    return _of_node(scan(value, strict=True), value)
+    return _TreeItem(value.value) if isinstance(value, Jsonb) else _TextItem(scan(value, strict=True), value)
 
 
 class _Reader:
@@ -100,7 +124,7 @@ class _Reader:
                 return self.array(item)
             if self.fields is not None:
                 return _record(item, self.fields)
-        value = self.input(item.json if self.is_json else item.text)
+        value = self.input(item.json() if self.is_json else item.text())
         return types.apply_typmod(self.column.oid, self.column.typmod, value, False)
 
     def not_an_array(self) -> QueryError:
@@ -109,30 +133,30 @@ class _Reader:
     def array(self, item: _Item) -> Array:
         if item.kind != "array":
             raise self.not_an_array()
-        depth, first = 1, item
-        while first.items and first.items[0].kind == "array":
-            depth, first = depth + 1, first.items[0]
-        elements: list[Any] = []
+        depth = 1
+        first = next(item.items(), None)
+        while first is not None and first.kind == "array":
+            depth, first = depth + 1, next(first.items(), None)
         dims: list[int] = [-1] * depth
-        self.collect(item, 0, dims, elements)
+        elements = frozen(self.elements(item, 0, dims))
         return Array(elements, tuple(dims)) if elements else EMPTY
 
-    def collect(self, item: _Item, level: int, dims: list[int], elements: list[Any]) -> None:
-        assert self.element is not None, "only arrays collect"
-        if dims[level] not in (-1, len(item.items)):
+    def elements(self, item: _Item, level: int, dims: list[int]) -> Iterator[Any]:
+        assert self.element is not None, "only arrays have elements"
+        if dims[level] not in (-1, len(item)):
             raise QueryError(
                 "malformed JSON array",
                 "22P02",
                 detail="Multidimensional arrays must have sub-arrays with matching dimensions.",
             )
-        dims[level] = len(item.items)
-        for part in item.items:
+        dims[level] = len(item)
+        for part in item.items():
             if level + 1 < len(dims):
                 if part.kind != "array":
                     raise self.not_an_array()
-                self.collect(part, level + 1, dims, elements)
+                yield from self.elements(part, level + 1, dims)
             else:
-                elements.append(self.element.read(part))
+                yield self.element.read(part)
 
 
 def _readers(settings: TypeSettings, oid: int) -> list[_Reader]:
@@ -145,7 +169,7 @@ def _record(item: _Item, readers: Sequence[_Reader], base: Record | None = None)
     if item.kind != "object":
         what = "an array" if item.kind == "array" else "a scalar"
         raise bad_parameter(f"cannot call populate_composite on {what}")
-    fields = dict(item.fields)
+    fields = item.fields({reader.column.name for reader in readers})
     return Record(
         [
             base[at]
@@ -158,13 +182,13 @@ def _record(item: _Item, readers: Sequence[_Reader], base: Record | None = None)
     )
 
 
-def _set_items(item: _Item, function: str) -> tuple[_Item, ...]:
+def _set_items(item: _Item, function: str) -> Iterator[_Item]:
     if item.kind != "array":
         what = "an object" if item.kind == "object" else "a scalar"
         if function.startswith("jsonb"):
             what = "a non-array"
         raise bad_parameter(f"cannot call {function} on {what}")
-    return item.items
+    return item.items()
 
 
 def _records(

@@ -7,33 +7,41 @@ from __future__ import annotations
 
 from decimal import Decimal
 
+from shardforge import copies
 from shardforge.sql.types.values import JsonTree
+from shardforge.turns import breathe
 
 
 def place_of(target: JsonTree, root: JsonTree) -> int:
     """The bytes before a container that is somewhere in `root`; 0 for the root itself."""
-    found: dict[int, int] = {}
-    _end(root, 0, found)
-    return found.get(id(target), 0)
+    found: list[int] = []
+    _end(root, 0, target, found)
+    return found[-1] if found else 0
 
 
-def _end(tree: JsonTree, at: int, found: dict[int, int]) -> int:
-    """Where the value that begins at a place ends; places of containers are `found`, by identity."""
+def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
+    """Where the value that begins at a place ends; the places of the target are `found`, by identity."""
     if isinstance(tree, str):
-        return at + len(tree.encode())
+        return at + _size(tree)
     if tree is None or isinstance(tree, bool):
         return at
     at += -at % 4
     if isinstance(tree, Decimal):
         return at + _numeric_size(tree)
-    found[id(tree)] = at
+    breathe()
+    if tree is target:
+        found.append(at)
     if isinstance(tree, dict):
-        at += 4 + 8 * len(tree) + sum(len(key.encode()) for key in tree)
+        at += 4 + 8 * len(tree) + sum(map(_size, tree))
     else:
         at += 4 + 4 * len(tree)
     for item in tree.values() if isinstance(tree, dict) else tree:
-        at = _end(item, at, found)
+        at = _end(item, at, target, found)
     return at
+
+
+def _size(text: str) -> int:
+    return len(text) if text.isascii() else len(copies.encoded(text))
 
 
 def _numeric_size(number: Decimal) -> int:

@@ -15,6 +15,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.jsonpath import JsonPath
+from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.values import Jsonb, JsonTree
 
 
@@ -44,11 +45,13 @@ def _select(
     context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
 ) -> list[JsonTree]:
     """The selected sequence, up to the first error if that was silenced."""
-    found: list[JsonTree] = []
     evaluator = _evaluator(context, value, path, variables)
-    with _silencing(silent):
-        found.extend(evaluator.run())
-    return found
+
+    def selected() -> Iterator[JsonTree]:
+        with _silencing(silent):
+            yield from evaluator.run()
+
+    return list_of(selected())
 
 
 @implements("jsonb_path_exists_tz", context=True)

@@ -7,13 +7,13 @@ inside one makes it unknown. Source: PostgreSQL 15, section 9.16.2, and src/back
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from decimal import Decimal
 from itertools import chain
 from typing import Any, TypeGuard
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.jsonb_places import place_of
@@ -32,6 +32,8 @@ from shardforge.sql.functions.numeric import (
 )
 from shardforge.sql.types.json import json_number
 from shardforge.sql.types.jsonpath import COMPARISONS, LAST_LEVEL, PREDICATES, JsonPath, PathNode
+from shardforge.sql.types.long_numbers import shortened
+from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.values import JsonTree
 from shardforge.turns import breathe, parts
 
@@ -98,7 +100,7 @@ class Evaluator:
 
     def items(self, node: PathNode) -> list[JsonTree]:
         """The whole sequence an expression denotes."""
-        return list(self.stream(node))
+        return list_of(self.stream(node))
 
     def stream(self, node: PathNode) -> Iterator[JsonTree]:
         """The sequence an expression denotes."""
@@ -135,21 +137,15 @@ class Evaluator:
     def variable(self, name: str) -> JsonTree:
         assert isinstance(self.variables, dict), "checked by the functions"
         if name not in self.variables:
-            raise QueryError(f'could not find jsonpath variable "{name}"', "42704")
+            raise QueryError(f'could not find jsonpath variable "{abridged(name)}"', "42704")
         return self.variables[name]
 
     def unwrapped(self, node: PathNode) -> list[JsonTree]:
         """The sequence, arrays replaced by their elements in lax mode."""
         found = self.items(node)
-        if not self.lax:
+        if not self.lax or (len(found) == 1 and not isinstance(found[0], list)):
             return found
-        out: list[JsonTree] = []
-        for item in found:
-            if isinstance(item, list):
-                out.extend(item)
-            else:
-                out.append(item)
-        return out
+        return list_of(chain.from_iterable(item if isinstance(item, list) else (item,) for item in found))
 
     def unary(self, node: PathNode) -> Iterator[JsonTree]:
         for item in self.unwrapped(node.parts[0]):
@@ -172,7 +168,7 @@ class Evaluator:
 
     # Steps ------------------------------------------------------------------------------------
 
-    def follow(self, steps: tuple[PathNode, ...], at: int, item: JsonTree, *, unwrap: bool) -> Iterator[JsonTree]:
+    def follow(self, steps: Sequence[PathNode], at: int, item: JsonTree, *, unwrap: bool) -> Iterator[JsonTree]:
         """What the steps from `at` on select, starting from one item."""
         breathe()
         if at == len(steps):
@@ -215,7 +211,7 @@ class Evaluator:
             if key in item:
                 yield item[key]
             elif not self.forgiving:
-                raise QueryError(f'JSON object does not contain key "{key}"', _MEMBER)
+                raise QueryError(f'JSON object does not contain key "{abridged(key)}"', _MEMBER)
         elif not self.forgiving:
             raise QueryError("jsonpath member accessor can only be applied to an object", _MEMBER)
 
@@ -275,7 +271,7 @@ class Evaluator:
         finally:
             self.current, self.base = before  # a path that was left at its first item has not put the base back
 
-    def descend(self, steps: tuple[PathNode, ...], at: int, item: JsonTree) -> Iterator[JsonTree]:
+    def descend(self, steps: Sequence[PathNode], at: int, item: JsonTree) -> Iterator[JsonTree]:
         """The .** step: the item and everything inside it, between two levels."""
         levels: Any = steps[at].value
         low, high = levels
@@ -285,12 +281,13 @@ class Evaluator:
             if reached:
                 before, self.forgiving = self.forgiving, True
                 try:
-                    results = list(self.follow(steps, at + 1, found, unwrap=self.lax))
+                    results = list_of(self.follow(steps, at + 1, found, unwrap=self.lax))
                 finally:
                     self.forgiving = before
                 yield from results
 
     def within(self, item: JsonTree, level: int, high: int) -> Iterator[tuple[int, JsonTree]]:
+        breathe()
         yield level, item
         if high != LAST_LEVEL and level >= high:
             return
@@ -361,7 +358,7 @@ class Evaluator:
                 _NON_NUMERIC,
             )
         try:
-            value = float(item) if "_" not in item else float("nan")
+            value = float(shortened(item)) if "_" not in item else float("nan")
         except ValueError:
             value = float("nan")
         if value != value or abs(value) == float("inf"):

@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import reduce
+from itertools import chain
 from typing import Any, Final, TypeAlias
 
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.numeric import numeric_sub
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.long_trees import MANY, LongList
 from shardforge.sql.types.ranges import (
     EMPTY,
     EMPTY_FLAG,
@@ -31,6 +34,7 @@ from shardforge.sql.types.ranges import (
 )
 from shardforge.sql.types.values import Array, Multirange, Range
 from shardforge.storedtypes import range_of
+from shardforge.turns import breathe, each
 
 Parts: TypeAlias = Sequence[Range]
 Relation: TypeAlias = Callable[[Bounds, Parts, Parts], bool]
@@ -82,8 +86,8 @@ def range_constructor3(_arg_types: tuple[int, ...], result_type: int) -> Callabl
     return construct
 
 
-implements("multirange_constructor0")(lambda: Multirange())
-implements("multirange_constructor1")(lambda value: Multirange(_alone(value)))
+implements("multirange_constructor0")(tuple)
+implements("multirange_constructor1")(_alone)
 
 
 @implements("multirange_constructor2", typed=True)
@@ -159,7 +163,7 @@ def overlaps(bounds: Bounds, a: Parts, b: Parts) -> bool:
     """Whether they have a value in common."""
     if len(a) < len(b):
         a, b = b, a
-    for part in b:
+    for part in each(b):
         found = bounds.holder(a, bounds.end(part))
         if found is not None and bounds.end(found) >= bounds.begin(part):
             return True
@@ -168,7 +172,7 @@ def overlaps(bounds: Bounds, a: Parts, b: Parts) -> bool:
 
 def contains(bounds: Bounds, a: Parts, b: Parts) -> bool:
     """Whether `a` has every value of `b`."""
-    for part in b:
+    for part in each(b):
         found = bounds.holder(a, bounds.begin(part))
         if found is None or bounds.end(found) < bounds.end(part):
             return False
@@ -260,6 +264,7 @@ def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
     """What is in both, in order."""
     one, other = 0, 0
     while one < len(a) and other < len(b):
+        breathe()
         left, right = a[one], b[other]
         first = left if bounds.begin(left) >= bounds.begin(right) else right
         last, one_ends = (left, True) if bounds.end(left) <= bounds.end(right) else (right, False)
@@ -274,11 +279,12 @@ def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
 def difference(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
     """What is in `a` and not in `b`, in order."""
     at = 0
-    for part in a:
+    for part in each(a):
         while at < len(b) and bounds.end(b[at]) < bounds.begin(part):
+            breathe()
             at += 1
         rest: Range | None = part
-        for gone in b[at:]:
+        for gone in map(b.__getitem__, each(range(at, len(b)))):
             if rest is None or bounds.begin(gone) > bounds.end(rest):
                 break
             if bounds.begin(rest) < bounds.begin(gone):
@@ -314,7 +320,7 @@ def _intersected(bounds: Bounds, a: Range, b: Range) -> Range:
 
 
 def _all_intersected(bounds: Bounds, a: Multirange, b: Multirange) -> Multirange:
-    return Multirange(intersection(bounds, a, b))
+    return frozen(intersection(bounds, a, b))
 
 
 implements("range_merge", typed=True)(_computed(lambda bounds, a, b: bounds.merged(a, b)))
@@ -323,9 +329,9 @@ implements("range_intersect", typed=True)(_computed(_intersected))
 implements("range_minus", typed=True)(
     _computed(lambda bounds, a, b: _one(list(difference(bounds, _alone(a), _alone(b))), "difference"))
 )
-implements("multirange_union", typed=True)(_computed(lambda bounds, a, b: bounds.united((*a, *b))))
+implements("multirange_union", typed=True)(_computed(lambda bounds, a, b: bounds.united(chain(a, b))))
 implements("multirange_intersect", typed=True)(_computed(_all_intersected))
-implements("multirange_minus", typed=True)(_computed(lambda bounds, a, b: Multirange(difference(bounds, a, b))))
+implements("multirange_minus", typed=True)(_computed(lambda bounds, a, b: frozen(difference(bounds, a, b))))
 implements("range_merge_from_multirange")(lambda value: spanning(value[0], value[-1]) if value else EMPTY)
 
 implements("int4range_subdiff", "int8range_subdiff", "daterange_subdiff")(lambda a, b: float(a - b))
@@ -341,7 +347,7 @@ def numrange_subdiff(a: Decimal, b: Decimal) -> float:
 # ---- aggregates ----------------------------------------------------------------------------------
 
 
-def _each(step: Callable[[Any, Any], Any]) -> Callable[[Any, Sequence[Any]], Any]:
+def _one_by_one(step: Callable[[Any, Any], Any]) -> Callable[[Any, Sequence[Any]], Any]:
     return lambda state, values: reduce(step, values, state)
 
 
@@ -351,11 +357,14 @@ def _range_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplem
 
     def step(state: list[Range] | None, value: Any) -> list[Range]:
         found = [] if state is None else state
-        found += parts(value)
+        more = parts(value)
+        if len(found) <= MANY < len(found) + len(more):
+            found = LongList(found)
+        found += more
         return found
 
     return AggregateImplementation(
-        lambda: None, step, lambda state: None if state is None else bounds.united(state), many=_each(step)
+        lambda: None, step, lambda state: None if state is None else bounds.united(state), many=_one_by_one(step)
     )
 
 
@@ -367,4 +376,4 @@ def _range_intersect_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggre
     def step(state: Any, value: Any) -> Any:
         return value if state is None else compute(bounds, state, value)
 
-    return AggregateImplementation(lambda: None, step, lambda state: state, many=_each(step))
+    return AggregateImplementation(lambda: None, step, lambda state: state, many=_one_by_one(step))

@@ -8,15 +8,20 @@ kept, numbers as Decimal with their scale (1e5 is 100000, as numeric reads it), 
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Callable
 from decimal import Context, Decimal
 from functools import lru_cache
+from itertools import groupby
 from json.encoder import encode_basestring
+from operator import itemgetter
 from typing import Any
 
 from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
+from shardforge.json_texts import json_string
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -24,13 +29,13 @@ from shardforge.sql.types.json_outline import has_odd_escape
 from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_escape
 from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.jsonpath import format_path, parse_path
-from shardforge.sql.types.values import Jsonb, JsonTree, LongJsonb, in_order, json_key_order, members_of
-from shardforge.turns import ROWS, breathe, bury, each
+from shardforge.sql.types.long_numbers import shortened
+from shardforge.sql.types.long_trees import MANY, LongList, json_key_order, like, object_of
+from shardforge.sql.types.values import Jsonb, JsonTree, in_order, members_of
+from shardforge.turns import ROWS, breathe, each
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
-_LONG_TEXT = 100_000
-"""The objects of a longer text are freed little by little."""
 _WIDE = Context(prec=_MAX_INTEGER_DIGITS + _MAX_SCALE)
 
 
@@ -54,11 +59,14 @@ def _refuse_constant(name: str) -> None:
     raise ValueError(name)
 
 
-def ordered_object(pairs: list[tuple[str, JsonTree]]) -> dict[str, JsonTree]:
+def ordered_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """An object in canonical order; of equal keys the last counts."""
-    found = dict(pairs if len(pairs) <= ROWS else each(pairs))
+    if len(pairs) > MANY or type(pairs) is LongList:
+        ordered = in_order(pairs, lambda pair: json_key_order(pair[0]))
+        return object_of(LongList(deque(equal, 1)[0] for _, equal in groupby(ordered, itemgetter(0))))
+    found = dict(pairs)
     if len(found) > 1:
-        return {key: found[key] for key in in_order(found, json_key_order)}
+        return {key: found[key] for key in sorted(found, key=json_key_order)}
     return found
 
 
@@ -102,38 +110,33 @@ def tree_of(node: Node, text: str) -> JsonTree:
             raise unsupported_escape()
         return node.text
     if node.kind == "number":
-        return json_number(text[node.start : node.end])
+        return json_number(shortened(copies.cut(text, node.start, node.end)))
     if node.kind == "boolean":
         return text[node.start] == "t"
     if node.kind == "array":
-        return [tree_of(item, text) for item in node.items]
+        return like(node.items, (tree_of(item, text) for item in node.items))
     if node.kind == "object":
-        return ordered_object([(name, tree_of(item, text)) for name, item in node.fields])
+        return ordered_object(like(node.fields, ((name, tree_of(item, text)) for name, item in node.fields)))
     return None
 
 
 def parse_jsonb(text: str) -> Jsonb:
     """Reads jsonb."""
-    return (Jsonb if len(text) <= _LONG_TEXT else LongJsonb)(parse_tree(text))
+    return Jsonb(parse_tree(text))
 
 
 def parse_json(text: str) -> str:
     """Reads json: checks the text and keeps it."""
     try:
-        tree = decoded(_VALIDATION, text)
+        decoded(_VALIDATION, text)
     except RecursionError:
         raise too_deep() from None
     except ValueError:
         scan(text)
-    else:
-        if isinstance(tree, list):
-            bury(tree)
     return text
 
 
-def quote(text: str) -> str:
-    """A text as a JSON string."""
-    return encode_basestring(text) if len(text) <= STRETCH else copies.quoted(text, encode_basestring)
+quote = json_string
 
 
 def format_tree(tree: JsonTree) -> str:
@@ -148,16 +151,13 @@ def format_tree(tree: JsonTree) -> str:
         return "false"
     if isinstance(tree, Decimal):
         return format(tree, "f")
+    breathe()
     if isinstance(tree, dict):
-        if len(tree) > ROWS:
-            return copies.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)], ", ", "}")
-        inside = ", ".join([f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()])
-        breathe()
-        return f"{{{inside}}}"
-    items = list(map(format_tree, each(tree)))
-    text = copies.enclosed("[", items, ", ", "]")
-    bury(items)
-    return text
+        if len(tree) <= ROWS:
+            return copies.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")
+        return copies.enclosed("{", frozen(f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)), ", ", "}")
+    items = list(map(format_tree, tree)) if len(tree) <= ROWS else frozen(map(format_tree, each(tree)))
+    return copies.enclosed("[", items, ", ", "]")
 
 
 def format_jsonb(value: Jsonb) -> str:
@@ -179,7 +179,7 @@ def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[Typ
         def receive(data: bytes) -> Any:
             if data[:1] != b"\x01":
                 raise bad_binary(f"unsupported {name} version number {data[0] if data else 0}")
-            return parse(read(data[1:]))
+            return parse(read(copies.part(data, 1, len(data))))
 
         return receive
 
@@ -189,12 +189,17 @@ def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[Typ
 def _versioned_sender(write: Callable[[Any], str]) -> Callable[[TypeSettings], Send]:
     def sender(settings: TypeSettings) -> Send:
         bytes_of = text_sender(settings)
-        return lambda value: b"\x01" + bytes_of(write(value))
+        return lambda value: copies.joined((b"\x01", bytes_of(write(value))))
 
     return sender
 
 
-_cached_path: Callable[[str], Any] = lru_cache(maxsize=512)(parse_path)
+_remembered_path: Callable[[str], Any] = lru_cache(maxsize=512)(parse_path)
+
+
+def _cached_path(text: str) -> Any:
+    return _remembered_path(text) if len(text) <= copies.SMALL else parse_path(text)
+
 
 CODECS: tuple[Codec, ...] = (
     Codec(

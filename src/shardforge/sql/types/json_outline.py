@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from shardforge import copies
-from shardforge.sql.types.json_text import Node, scan, too_deep
+from shardforge.sql.types.json_text import Node, members_in, scan, too_deep
 from shardforge.sql.types.json_windows import SPACE, Reader, reader
 from shardforge.turns import breathe
 
@@ -67,7 +67,7 @@ def _value(text: str, at: int, skip: Reader) -> Node:
 
 
 def _object(text: str, start: int, skip: Reader) -> Node:
-    fields: list[tuple[str, Node]] = []
+    fields: list[tuple[str, Node]] = members_in(text)
     at = _space(text, start + 1)
     while text[at] != "}":
         breathe()
@@ -77,11 +77,11 @@ def _object(text: str, start: int, skip: Reader) -> Node:
         at = _space(text, value.end)
         if text[at] == ",":
             at = _space(text, at + 1)
-    return Node("object", start, at + 1, fields=tuple(fields))
+    return Node("object", start, at + 1, fields=fields or ())
 
 
 def _array(text: str, start: int, skip: Reader) -> Node:
-    items: list[Node] = []
+    items: list[Node] = members_in(text)
     at = _space(text, start + 1)
     while text[at] != "]":
         breathe()
@@ -89,4 +89,4 @@ def _array(text: str, start: int, skip: Reader) -> Node:
         at = _space(text, items[-1].end)
         if text[at] == ",":
             at = _space(text, at + 1)
-    return Node("array", start, at + 1, items=tuple(items))
+    return Node("array", start, at + 1, items=items or ())

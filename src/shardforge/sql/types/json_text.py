@@ -7,10 +7,14 @@ the slow way that explains what the fast parser of `json` refused. Source: RFC 8
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from shardforge import copies
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
+from shardforge.sql.types.json_windows import AT_ONCE
+from shardforge.sql.types.long_trees import LongList
 from shardforge.turns import breathe
 
 
@@ -38,16 +42,18 @@ class Node:
     kind: str
     start: int
     end: int
-    items: tuple[Node, ...] = ()
-    fields: tuple[tuple[str, Node], ...] = ()
+    items: Sequence[Node] = ()
+    fields: Sequence[tuple[str, Node]] = ()
     text: str = ""
 
 
+def members_in(text: str) -> list[Any]:
+    """An empty list for the items or fields of a node. Any container of a long text may turn out to be long."""
+    return [] if len(text) <= AT_ONCE else LongList()
+
+
 _SPACE = re.compile(r"[ \t\n\r]*")
-_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
-_NUMBER_SO_FAR = re.compile(
-    r"-?(?:0|[1-9][0-9]*)?(?:(?<=[0-9])\.[0-9]*(?:(?<=[0-9])[eE][+-]?[0-9]*)?|(?<=[0-9])[eE][+-]?[0-9]*)?"
-)
+_DIGITS = re.compile(r"[0-9]*")
 _WORD = re.compile(r"[A-Za-z0-9_\u0080-\U0010ffff]*")
 _PLAIN = re.compile(r'[^"\\\x00-\x1f]*')
 _HEX4 = re.compile(r"[0-9a-fA-F]{4}")
@@ -96,43 +102,49 @@ class _Scanner:
             self.word(at)
 
     def number(self, at: int) -> None:
-        match = _NUMBER.match(self.text, at)
-        sofar = _NUMBER_SO_FAR.match(self.text, at)
-        assert sofar is not None, "an empty match is a match"
-        end = max(match.end() if match else at, sofar.end())
-        word = _WORD.match(self.text, end)
-        assert word is not None, "an empty run always matches"
-        if match is None or match.end() != word.end():
-            raise invalid(f'Token "{self.text[at : max(word.end(), at + 1)]}" is invalid.')
-        self.kind, self.end = "number", match.end()
+        text = self.text
+        start = at + text.startswith("-", at)
+        end = start + 1 if text.startswith("0", start) else copies.run_end(_DIGITS, text, start)
+        if end > start and text.startswith(".", end):
+            start = end + 1
+            end = copies.run_end(_DIGITS, text, start)
+        if end > start and text.startswith(("e", "E"), end):
+            start = end + 1 + text.startswith(("+", "-"), end + 1)
+            end = copies.run_end(_DIGITS, text, start)
+        behind = copies.run_end(_WORD, text, end)
+        if end == start or behind > end:
+            raise self.bad_token(behind)
+        self.kind, self.end = "number", end
 
     def word(self, at: int) -> None:
-        match = _WORD.match(self.text, at)
-        assert match is not None, "an empty run always matches"
-        found = match[0] or self.text[at]
-        kind = _SCALARS.get(found)
+        end = max(copies.run_end(_WORD, self.text, at), at + 1)
+        kind = _SCALARS.get(abridged(copies.cut(self.text, at, end)))
         if kind is None:
-            raise invalid(f'Token "{found}" is invalid.')
-        self.kind, self.end = kind, match.end()
+            raise self.bad_token(end)
+        self.kind, self.end = kind, end
+
+    def bad_token(self, end: int) -> QueryError:
+        return invalid(f'Token "{abridged(copies.cut(self.text, self.start, end))}" is invalid.')
 
     def string(self, at: int) -> str:
         text = self.text
-        parts: list[str] = []
-        high = ""
+        found = high = ""
         while True:
             end = copies.run_end(_PLAIN, text, at)
             if end > at:
                 self.check_pair(high)
                 high = ""
-                parts.append(copies.cut(text, at, end))
+                for start in range(at, end, copies.PIECE):
+                    found += text[start : min(start + copies.PIECE, end)]
+                    breathe()
             at = end
             char = text[at : at + 1]
             if not char or (char == "\\" and at + 1 >= len(text)):
-                raise invalid(f'Token "{text[self.start :]}" is invalid.')
+                raise self.bad_token(len(text))
             if char == '"':
                 self.check_pair(high)
                 self.end = at + 1
-                return copies.enclosed("", parts, "", "")
+                return found
             if char != "\\":
                 raise invalid(f"Character with value 0x{ord(char):02x} must be escaped.")
             breathe()
@@ -141,19 +153,19 @@ class _Scanner:
             if escape == "u":
                 high, decoded = self.unicode(at, high)
                 at += 4
-                parts.append(decoded)
+                found += decoded
                 continue
             if escape not in _ESCAPES:
                 raise invalid(f'Escape sequence "\\{escape}" is invalid.')
             self.check_pair(high)
             high = ""
-            parts.append(_ESCAPES[escape])
+            found += _ESCAPES[escape]
 
     def unicode(self, at: int, high: str) -> tuple[str, str]:
         """A \\uXXXX escape: the high surrogate left waiting, and the text to add."""
         if not _HEX4.match(self.text, at):
             if len(self.text) < at + 4 and re.fullmatch(r"[0-9a-fA-F]*", self.text[at:]):
-                raise invalid(f'Token "{self.text[self.start :]}" is invalid.')
+                raise self.bad_token(len(self.text))
             raise invalid('"\\u" must be followed by four hexadecimal digits.')
         char = chr(int(self.text[at : at + 4], 16))
         if not self.strict:
@@ -178,7 +190,7 @@ class _Scanner:
     def unexpected(self, expected: str) -> QueryError:
         if not self.kind:
             return invalid("The input string ended unexpectedly.")
-        found = self.text[self.start : self.end]
+        found = abridged(copies.cut(self.text, self.start, self.end))
         return invalid(f'Expected {expected}, but found "{found}".')
 
     # Values -----------------------------------------------------------------------------------
@@ -197,7 +209,7 @@ class _Scanner:
         return found
 
     def object(self, start: int) -> Node:
-        fields: list[tuple[str, Node]] = []
+        fields: list[tuple[str, Node]] = members_in(self.text)
         self.advance()
         expected = 'string or "}"'
         while self.kind != "}" or expected == "string":
@@ -217,10 +229,10 @@ class _Scanner:
             expected = "string"
         end = self.end
         self.advance()
-        return Node("object", start, end, fields=tuple(fields))
+        return Node("object", start, end, fields=fields or ())
 
     def array(self, start: int) -> Node:
-        items: list[Node] = []
+        items: list[Node] = members_in(self.text)
         self.advance()
         if self.kind != "]":
             items.append(self.node())
@@ -231,7 +243,7 @@ class _Scanner:
                 raise self.unexpected('"," or "]"')
         end = self.end
         self.advance()
-        return Node("array", start, end, items=tuple(items))
+        return Node("array", start, end, items=items or ())
 
 
 def too_deep() -> QueryError:

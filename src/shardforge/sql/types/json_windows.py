@@ -1,6 +1,7 @@
 """Long JSON texts, read by Python's parser a window at a time: that parser gives nobody else a turn. PURE.
 
 A value that fits a window is read by one call. Larger arrays, objects, strings and numbers are taken apart here.
+Their items, or the pairs that `object_pairs_hook` gets, are a `LongList`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 from shardforge import copies
 from shardforge.sql.types.long_numbers import shortened
+from shardforge.sql.types.long_trees import LongList
 from shardforge.turns import breathe
 
 AT_ONCE: Final = 1 << 15
@@ -73,7 +75,7 @@ class _Windows:
             self._untried = range(at, at + _UNTRIED)
         if last is None:
             return self._string(at + 1) if first == '"' else self._number(at)
-        members: list[Any] = []
+        members: list[Any] = LongList()
         singly_until = 0
         at = copies.run_end(SPACE, text, at + 1)
         while members or not text.startswith(last, at):
@@ -154,14 +156,15 @@ class _Windows:
 
     def _string(self, at: int) -> tuple[str, int]:
         found = ""
-        while not self._text.startswith('"', at):
+        while True:  # in a loop with a condition, Python 3.11 copies the text at each step of the first calls
+            if self._text.startswith('"', at):
+                return found, at + 1
             run = _IN_STRING.match(self._text, at, at + WINDOW)
             if run is None or not run[0]:
                 raise ValueError("a string has no end")
             found += self._decoder.decode(f'"{run[0]}"')
             at = run.end()
             breathe()
-        return found, at + 1
 
     def _number(self, at: int) -> tuple[Any, int]:
         end = copies.run_end(_IN_NUMBER, self._text, at)

@@ -7,11 +7,15 @@ Source: PostgreSQL 15, section 9.16.2; SQL:2016 part 2, 9.39.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
-from json.encoder import encode_basestring as quote
 
-from shardforge.errors import QueryError
+from shardforge import copies
+from shardforge.chunks import Pile, frozen, in_a_row
+from shardforge.errors import QueryError, abridged
+from shardforge.json_texts import json_string as quote
+from shardforge.sql.types.long_numbers import DIGITS_MAX
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.turns import breathe
 
@@ -27,7 +31,7 @@ class PathNode:
     """
 
     kind: str
-    parts: tuple[PathNode, ...] = ()
+    parts: Sequence[PathNode] = ()
     value: object = None
 
 
@@ -73,6 +77,7 @@ _KEYWORDS = METHODS | {
     "like_regex",
     "unknown",
 }
+_KEYWORD_MAX = max(map(len, _KEYWORDS))
 
 _TOKEN = TokenPattern(
     r"""(?P<space>[ \t\n\r\f]+|/\*.*?\*/)
@@ -84,6 +89,7 @@ _TOKEN = TokenPattern(
     re.VERBOSE | re.DOTALL,
 )
 _ESCAPE = TokenPattern(r"\\(?:u\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|(.))", re.DOTALL)
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 _CONTROL = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
@@ -101,7 +107,7 @@ def _unescape(text: str) -> str:
         return chr(int(code, 16))
 
     plain = _ESCAPE.sub(one, text)
-    if not any("\ud800" <= char <= "\udfff" for char in plain):
+    if plain.isascii() or not any(map(_SURROGATE.search, copies.slices(plain, copies.SMALL))):
         return plain
     try:
         return plain.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
@@ -114,7 +120,7 @@ def _unescape(text: str) -> str:
 
 
 def _error(near: str, message: str = "syntax error") -> QueryError:
-    where = f'at or near "{near}"' if near else "at end"
+    where = f'at or near "{abridged(near)}"' if near else "at end"
     return QueryError(f"{message} {where} of jsonpath input", "42601")
 
 
@@ -123,7 +129,7 @@ Token = tuple[str, str, str]
 
 
 def _tokens(text: str) -> list[Token]:
-    found: list[Token] = []
+    found: list[Token] = Pile()
     at = 0
     while at < len(text):
         breathe()
@@ -131,18 +137,19 @@ def _tokens(text: str) -> list[Token]:
         if match is None:
             raise _error(text[at])
         at = match.end()
-        kind, written = str(match.lastgroup), match[0]
+        kind, written = str(match.lastgroup), copies.cut(text, match.start(), at)
         if kind == "space":
             continue
         if kind == "number" and re.match(r"[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\\"]", text[at : at + 1]):
-            raise _error(text[match.start() : at + 1], "trailing junk after numeric literal")
+            raise _error(abridged(copies.cut(text, match.start(), at + 1)), "trailing junk after numeric literal")
         value = written
         if kind in ("string", "variable"):
-            value = written.removeprefix("$")
-            value = _unescape(value[1:-1]) if value.startswith('"') else _unescape(value)
+            start = int(kind == "variable")
+            quotes = written.startswith('"', start)
+            value = _unescape(copies.cut(written, start + quotes, len(written) - quotes))
         elif kind == "name":
             value = _unescape(written)
-            if value.lower() in _KEYWORDS and "\\" not in written:
+            if len(value) <= _KEYWORD_MAX and value.lower() in _KEYWORDS and "\\" not in written:
                 kind, value = "keyword", value.lower()
             elif value in ("true", "false", "null"):
                 kind = "constant"
@@ -366,7 +373,7 @@ class _Parser:
         return inner
 
     def accessors(self, base: PathNode) -> PathNode:
-        steps: list[PathNode] = []
+        steps: list[PathNode] = Pile()
         while True:
             if self.accept("."):
                 steps.append(self.member())
@@ -381,8 +388,8 @@ class _Parser:
         if not steps:
             return base
         if base.kind == "path":
-            return PathNode("path", base.parts + tuple(steps))
-        return PathNode("path", (base, *steps))
+            return PathNode("path", in_a_row(base.parts, steps))
+        return PathNode("path", in_a_row((base,), steps))
 
     def member(self) -> PathNode:
         if self.accept("*"):
@@ -428,7 +435,7 @@ class _Parser:
         if self.accept("*"):
             self.expect("]")
             return PathNode("[*]")
-        ranges: list[PathNode] = []
+        ranges: list[PathNode] = Pile()
         self.subscript_depth += 1
         while True:
             low = self.additive()
@@ -440,10 +447,12 @@ class _Parser:
                 break
         self.subscript_depth -= 1
         self.expect("]")
-        return PathNode("[]", tuple(ranges))
+        return PathNode("[]", frozen(ranges))
 
 
 def _number(text: str) -> Decimal:
+    if len(text) > DIGITS_MAX:
+        raise QueryError("value overflows numeric format", "22003")
     value = Decimal(text)
     exponent = value.as_tuple().exponent
     assert isinstance(exponent, int), "the grammar has no NaN"
@@ -452,8 +461,8 @@ def _number(text: str) -> Decimal:
 
 def parse_path(text: str) -> JsonPath:
     """Reads a path; 42601 where its grammar fails."""
-    if not text.strip():
-        raise QueryError(f'invalid input syntax for type jsonpath: "{text}"', "22P02")
+    if all(map(str.isspace, copies.slices(text, copies.SMALL))):
+        raise QueryError(f'invalid input syntax for type jsonpath: "{abridged(text)}"', "22P02")
     try:
         return _Parser(text).path()
     except RecursionError:
@@ -469,6 +478,7 @@ def format_path(path: JsonPath) -> str:
 
 
 def _format(node: PathNode, *, brackets: bool) -> str:
+    breathe()
     kind, parts = node.kind, node.parts
     if kind in ("string", "variable"):
         return ("$" if kind == "variable" else "") + quote(str(node.value))
@@ -478,7 +488,7 @@ def _format(node: PathNode, *, brackets: bool) -> str:
         base = _format(parts[0], brackets=True)
         if parts[0].kind == "number":
             base = f"({base})"
-        return base + "".join(_format_step(step) for step in parts[1:])
+        return copies.enclosed(base, frozen(map(_format_step, parts[1:])), "", "")
     if kind in ("plus", "minus"):
         inner = _operand(parts[0], kind)
         text = ("+" if kind == "plus" else "-") + inner
@@ -515,8 +525,8 @@ def _format_step(step: PathNode) -> str:
         name, template = step.value
         return f".{name}({quote(template) if template is not None else ''})"
     if step.kind == "[]":
-        texts = [" to ".join(_format(p, brackets=False) for p in r.parts) for r in step.parts]
-        return f"[{','.join(texts)}]"
+        texts = frozen(" to ".join(_format(p, brackets=False) for p in r.parts) for r in step.parts)
+        return copies.enclosed("[", texts, ",", "]")
     if step.kind == ".**":
         assert isinstance(step.value, tuple), "two levels"
         low, high = step.value

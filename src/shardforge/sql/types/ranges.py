@@ -11,23 +11,26 @@ from __future__ import annotations
 import re
 import struct
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final, TypeAlias
 
-from shardforge.errors import QueryError
+from shardforge import copies
+from shardforge.chunks import CHUNK, frozen
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime_calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
+from shardforge.sql.types.long_trees import MANY, LongList, list_of
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern
-from shardforge.sql.types.values import Multirange, Range
+from shardforge.sql.types.values import Multirange, Range, in_order
 from shardforge.storedtypes import range_of, subtype_of
-from shardforge.turns import breathe
+from shardforge.turns import breathe, each
 
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF
 EMPTY: Final = Range(EMPTY_FLAG, None, None)
-NOTHING: Final = Multirange()
+NOTHING: Final[Multirange] = ()
 
 Place: TypeAlias = tuple[Any, ...]
 _FIRST: Final[Place] = (0,)
@@ -113,17 +116,21 @@ class Bounds:
 
     def united(self, ranges: Iterable[Range]) -> Multirange:
         """The ranges in order, those that overlap or touch as one."""
-        found: list[Range] = []
-        last: Place = _FIRST
-        for value in sorted((r for r in ranges if not r.flags & EMPTY_FLAG), key=self.sort_key):
-            begin = self.begin(value)
-            if found and (begin <= last or self.touches(last, begin)):
-                found[-1] = self.merged(found[-1], value)
-            else:
-                found.append(value)
-            last = self.end(found[-1])
+        return frozen(self._united(in_order(list_of(r for r in ranges if not r.flags & EMPTY_FLAG), self.sort_key)))
+
+    def _united(self, ranges: Iterable[Range]) -> Iterator[Range]:
+        found: Range | None = None
+        for value in ranges:
             breathe()
-        return Multirange(found)
+            if found is not None:
+                last, begin = self.end(found), self.begin(value)
+                if begin <= last or self.touches(last, begin):
+                    found = self.merged(found, value)
+                    continue
+                yield found
+            found = value
+        if found is not None:
+            yield found
 
     def merged(self, a: Range, b: Range) -> Range:
         """The smallest range that holds both. Of equal bounds it has those of the second."""
@@ -163,19 +170,25 @@ def bounds_of(oid: int) -> Bounds:
 
 _BOUND: Final = TokenPattern(r'(?>(?:[^\\",)\]]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)', re.DOTALL)
 _ESCAPED: Final = TokenPattern(r'\\(.)|"((?:[^\\"]++|\\.|"")*)"', re.DOTALL)
+_IN_QUOTES: Final = TokenPattern(r'\\(.)|""', re.DOTALL)
 _MUST_QUOTE: Final = re.compile(r'[\s"\\()\[\],]')
 _SPACE: Final = " \t\n\r\v\f"
+_SPACES: Final = re.compile(f"[{_SPACE}]*+")
 
 
 def _malformed(text: str, detail: str, kind: str = "range") -> QueryError:
-    return QueryError(f'malformed {kind} literal: "{text}"', "22P02", detail=detail)
+    return QueryError(f'malformed {kind} literal: "{abridged(text)}"', "22P02", detail=detail)
+
+
+def _behind_space(text: str, at: int) -> int:
+    return copies.run_end(_SPACES, text, at)
 
 
 def _unquoted(text: str) -> str:
     def plain(match: re.Match[str]) -> str:
         if match[1] is not None:
             return match[1]
-        return re.sub(r'\\(.)|""', lambda inner: inner[1] or '"', match[2], flags=re.DOTALL)
+        return _IN_QUOTES.sub(lambda inner: inner[1] or '"', match[2])
 
     return _ESCAPED.sub(plain, text) if '"' in text or "\\" in text else text
 
@@ -185,26 +198,27 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
     assert match is not None, "it may be empty"
     if match.end() >= len(text) or text[match.end()] not in ",)]":
         raise _malformed(text, "Unexpected end of input.")
-    return (_unquoted(match[0]) if match[0] else None), match.end()
+    written = copies.cut(text, at, match.end())
+    return (_unquoted(written) if written else None), match.end()
 
 
 def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
     """range_in. Raises: 22P02, and what reading a bound raises."""
-    inner = text.strip(_SPACE)
-    if inner[:5].lower() == "empty":
-        if len(inner) > 5:
+    start = _behind_space(text, 0)
+    if not text.startswith(("[", "("), start):
+        if text[start : start + 5].lower() != "empty":
+            raise _malformed(text, "Missing left parenthesis or bracket.")
+        if _behind_space(text, start + 5) < len(text):
             raise _malformed(text, 'Junk after "empty" key word.')
         return EMPTY
-    if not inner or inner[0] not in "[(":
-        raise _malformed(text, "Missing left parenthesis or bracket.")
-    start = len(text) - len(text.lstrip(_SPACE)) + 1
+    start += 1
     lower, at = _read_bound(text, start)
     if text[at] != ",":
         raise _malformed(text, "Missing comma after lower bound.")
     upper, at = _read_bound(text, at + 1)
     if text[at] == ",":
         raise _malformed(text, "Too many commas.")
-    if text[at + 1 :].strip(_SPACE):
+    if at + 1 < len(text) and _behind_space(text, at + 1) < len(text):
         raise _malformed(text, "Junk after right parenthesis or bracket.")
     return bounds.make(
         None if lower is None else read(lower),
@@ -215,8 +229,13 @@ def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
 
 
 def _quoted(text: str) -> str:
-    if text and _MUST_QUOTE.search(text) is None:
-        return text
+    if len(text) > copies.STRETCH:
+        plain = not any(map(_MUST_QUOTE.search, copies.slices(text, copies.STRETCH)))
+        return text if plain else copies.quoted(text, _in_quotes)
+    return text if text and _MUST_QUOTE.search(text) is None else _in_quotes(text)
+
+
+def _in_quotes(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
 
 
@@ -237,23 +256,26 @@ _PART: Final = TokenPattern(
 
 def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) -> Multirange:
     """multirange_in. Raises: 22P02, and what reading a range raises."""
-    start = len(text) - len(text.lstrip(_SPACE))
+    return bounds.united(map(read, _parts(text)))
+
+
+def _parts(text: str) -> Iterator[str]:
+    """The texts of the ranges in that of a multirange. Raises: 22P02."""
+    start = _behind_space(text, 0)
     if not text.startswith("{", start):
         raise _malformed(text, "Missing left brace.", "multirange")
-    found: list[Range] = []
-    at = start + 1
-    rest = text[at:].lstrip(_SPACE)
-    if rest.startswith("}"):
-        at = len(text) - len(rest)
-    else:
+    at = _behind_space(text, start + 1)
+    if not text.startswith("}", at):
+        at = start + 1
         while True:
             part = _PART.match(text, at)
             if part is None:
-                ended = not text[at:].strip(_SPACE) or text[at:].lstrip(_SPACE)[0] in "[("
+                at = _behind_space(text, at)
+                ended = at == len(text) or text[at] in "[("
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
             breathe()
-            found.append(read(part[0].strip(_SPACE)))
+            yield copies.stripped(copies.cut(text, at, part.end()), _SPACE)
             at = part.end()
             if text.startswith("}", at):
                 break
@@ -261,9 +283,8 @@ def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) ->
                 detail = "Unexpected end of input." if at >= len(text) else "Expected comma or end of multirange."
                 raise _malformed(text, detail, "multirange")
             at += 1
-    if text[at + 1 :].strip(_SPACE):
+    if at + 1 < len(text) and _behind_space(text, at + 1) < len(text):
         raise _malformed(text, "Junk after closing right brace.", "multirange")
-    return bounds.united(found)
 
 
 # ---- binary form ---------------------------------------------------------------------------------
@@ -271,17 +292,17 @@ def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) ->
 _LENGTH: Final = struct.Struct("!i")
 
 
-def _pieces(data: bytes, at: int, count: int) -> list[bytes]:
+def _pieces(data: bytes, at: int, count: int) -> Sequence[bytes]:
     """So many pieces, each behind its length, that make up the rest of the data."""
-    found = []
-    for _ in range(count):
+    found: list[bytes] = [] if count <= MANY else LongList()
+    for _ in each(range(count)):
         if len(data) < at + 4:
             raise cut_short()
         (length,) = _LENGTH.unpack_from(data, at)
         at += 4 + length
         if length < 0 or len(data) < at:
             raise cut_short()
-        found.append(data[at - length : at])
+        found.append(copies.part(data, at - length, at))
     if at != len(data):
         raise bad_binary()
     return found
@@ -305,7 +326,7 @@ def _send(value: Range, send: Send) -> bytes:
         if bound is not None:
             data = send(bound)
             parts += (_LENGTH.pack(len(data)), data)
-    return b"".join(parts)
+    return copies.joined(parts)
 
 
 # ---- codecs --------------------------------------------------------------------------------------
@@ -344,7 +365,7 @@ def multirange_codec(oid: int) -> Codec:
 
     def writer(settings: TypeSettings) -> Output:
         write = below.output(settings)
-        return lambda value: "{" + ",".join(map(write, value)) + "}"
+        return lambda value: copies.enclosed("{", frozen(map(write, each(value))), ",", "}")
 
     def receiver(settings: TypeSettings) -> Receive:
         receive = below.receive(settings)
@@ -360,14 +381,15 @@ def multirange_codec(oid: int) -> Codec:
         send = below.send(settings)
 
         def sent(value: Multirange) -> bytes:
-            pieces = [_LENGTH.pack(len(value))]
-            for part in map(send, value):
-                pieces += (_LENGTH.pack(len(part)), part)
-            return b"".join(pieces)
+            pieces = (
+                copies.joined([_LENGTH.pack(len(part)) + part for part in map(send, some)])
+                for some in copies.slices(value, CHUNK)
+            )
+            return copies.joined([_LENGTH.pack(len(value)), *pieces])
 
         return sent
 
-    def sort_key(value: Multirange) -> Place:
-        return tuple(map(bounds.sort_key, value))
+    def sort_key(value: Multirange) -> Sequence[Place]:
+        return frozen(map(bounds.sort_key, each(value)))
 
     return Codec(oid, reader, writer, receiver, sender, sort_key=sort_key)

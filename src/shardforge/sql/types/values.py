@@ -7,21 +7,25 @@ Source: PostgreSQL 15, src/include/datatype/timestamp.h, src/backend/utils/adt/j
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
-from functools import total_ordering
+from functools import partial, total_ordering
 from heapq import merge
-from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from itertools import chain, islice
+from json import JSONDecoder
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.chunks import frozen
-from shardforge.copies import STRETCH
 from shardforge.hashtables import key_set
+from shardforge.sql.types.json_windows import decoded
+from shardforge.sql.types.long_trees import LongList, is_long, object_of
 from shardforge.storage import valuecodec
-from shardforge.turns import ROWS, breathe, bury, bury_tree, each
+from shardforge.turns import ROWS, each
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
+
+_RUN: Final = 4096
+"""So many items are sorted at once."""
 
 
 class Interval(NamedTuple):
@@ -66,13 +70,12 @@ def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> Collecti
 
 def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descending: bool = False) -> Iterable[Any]:
     """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
-    if len(items) <= STRETCH:
+    if len(items) <= _RUN:
         return sorted(items, key=key, reverse=descending)
     left = iter(items)
     runs = []
-    while run := sorted(islice(left, STRETCH), key=key, reverse=descending):
-        runs.append(each(run))
-        breathe()
+    while run := sorted(islice(left, _RUN), key=key, reverse=descending):
+        runs.append(LongList(run))
     return merge(*runs, key=key, reverse=descending)
 
 
@@ -133,45 +136,40 @@ class Range(NamedTuple):
     upper: Any
 
 
-class Multirange(tuple[Range, ...]):
-    """Ranges in order, none of which is empty or touches the next."""
-
-    __slots__ = ()
-
+Multirange: TypeAlias = Sequence[Range]
+"""Ranges in order, none of which is empty or touches the next; `frozen`."""
 
 _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 
 
-def json_key_order(key: str) -> tuple[int, bytes]:
-    """The order of object keys in jsonb: by length in bytes, then bytewise."""
-    data = key.encode()
-    return len(data), data
-
-
 def members_of(tree: dict[str, JsonTree]) -> Iterable[tuple[str, JsonTree]]:
     """`tree.items()`, with a breath now and then."""
-    return tree.items() if len(tree) <= ROWS else zip(each(list(tree)), tree.values(), strict=True)
+    return tree.items() if len(tree) <= ROWS or is_long(tree) else each(list(tree.items()))
 
 
-def _sort_key(value: JsonTree) -> tuple[Any, ...]:
-    """A key whose order is jsonb's: Object > Array > Boolean > Number > String > Null, sizes before contents."""
-    if value is None:
-        return (_NULL,)
-    if isinstance(value, str):
-        return (_STRING, value)
-    if isinstance(value, bool):
-        return (_BOOLEAN, value)
-    breathe()
-    if isinstance(value, list):
-        # A historic quirk that the real thing keeps: an empty top-level array sorts below null.
-        return (_ARRAY, len(value), tuple(map(_sort_key, each(value))))
-    if isinstance(value, dict):
-        pairs: list[Any] = []
-        for key, item in members_of(value):
-            pairs.append((_STRING, key))
-            pairs.append(_sort_key(item))
-        return (_OBJECT, len(value), tuple(pairs))
-    return (_NUMBER, value)
+def _key_parts(tree: JsonTree) -> Iterator[Any]:
+    """A flat key whose order is jsonb's: Object > Array > Boolean > Number > String > Null, sizes before contents."""
+    levels: list[Iterator[Any]] = [iter((tree,))]
+    while levels:
+        for value in levels[-1]:
+            if isinstance(value, str):
+                yield _STRING
+                yield value
+            elif isinstance(value, dict):
+                yield _OBJECT
+                yield len(value)
+                levels.append(chain.from_iterable(value.items()))
+                break
+            elif isinstance(value, list):
+                yield _ARRAY
+                yield len(value)
+                levels.append(iter(value))
+                break
+            else:
+                yield _NULL if value is None else _BOOLEAN if isinstance(value, bool) else _NUMBER
+                yield value
+        else:
+            levels.pop()
 
 
 @total_ordering
@@ -182,26 +180,26 @@ class Jsonb:
 
     def __init__(self, value: JsonTree) -> None:
         self.value = value
-        self._key: tuple[Any, ...] | None = None
+        self._key: Sequence[Any] | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Jsonb, (self.value,)
 
-    def sort_key(self) -> tuple[Any, ...]:
+    def sort_key(self) -> Any:
         """A hashable key in jsonb's order."""
         if self._key is None:
             value = self.value
             if isinstance(value, list) and not value:
-                self._key = (-1,)
+                self._key = (-1,)  # a historic quirk of PostgreSQL: below null
             else:
-                self._key = _sort_key(value)
+                self._key = frozen(_key_parts(value))
         return self._key
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Jsonb) and self.sort_key() == other.sort_key()
 
     def __lt__(self, other: Jsonb) -> bool:
-        return self.sort_key() < other.sort_key()
+        return bool(self.sort_key() < other.sort_key())
 
     def __hash__(self) -> int:
         return hash(self.sort_key())
@@ -210,27 +208,15 @@ class Jsonb:
         return f"Jsonb({self.value!r})"
 
 
-class LongJsonb(Jsonb):
-    """One of a long text: its objects are freed little by little."""
-
-    __slots__ = ()
-
-    def __del__(self) -> None:
-        # A long list takes long to let go even of items that live on. One that nobody else has may be emptied.
-        if isinstance(self.value, list) and len(self.value) > STRETCH and sys.getrefcount(self.value) == 2:
-            bury(self.value)
-        else:
-            bury_tree(self.value)
-
+_STORED_JSON = JSONDecoder(object_pairs_hook=object_of, parse_float=Decimal, parse_int=Decimal, strict=False)
 
 # Storage decodes rows but must not import upwards; here it learns what to make.
 valuecodec.use_classes(
     interval=Interval,
     timetz=TimeTz,
     jsonb=Jsonb,
-    long_jsonb=LongJsonb,
+    long_json=partial(decoded, _STORED_JSON),
     array=Array,
     range=Range,
-    multirange=Multirange,
     record=Record,
 )
