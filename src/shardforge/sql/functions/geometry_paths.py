@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import reduce
 from itertools import chain, pairwise
 
+from shardforge.chunks import frozen, in_a_row
 from shardforge.errors import QueryError
 from shardforge.sql.functions.geometry import (
     bounds,
@@ -31,7 +32,7 @@ from shardforge.sql.functions.geometry import (
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
 from shardforge.sql.types.geometry import Circle, Path, Point, Points, Segment, same, same_point
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, each
 
 
 def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
@@ -41,10 +42,6 @@ def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
     for edge in pairwise(points):
         breathe()
         yield edge
-
-
-def _one_by_one(points: Points) -> Iterator[Point]:
-    return (point for part in parts(points) for point in part)
 
 
 # ---------------------------------------------------------------- path
@@ -135,11 +132,11 @@ implements("path_contain_pt(path,point)")(lambda path, point: on_ppath(point, pa
 @implements("path_add")
 def path_add(one: Path, other: Path) -> Path | None:
     """One open path after another."""
-    return None if one[0] or other[0] else (False, one[1] + other[1])
+    return None if one[0] or other[0] else (False, in_a_row(one[1], other[1]))
 
 
 def _each_point(change: Callable[[Point, Point], Point]) -> Callable[[Path, Point], Path]:
-    return lambda path, by: (path[0], tuple([change(point, by) for point in _one_by_one(path[1])]))
+    return lambda path, by: (path[0], frozen(change(point, by) for point in each(path[1])))
 
 
 implements("path_add_pt")(_each_point(moved))
@@ -174,10 +171,10 @@ implements("poly_overabove")(lambda a, b: bounds(a)[1][1] >= bounds(b)[1][1])
 @implements("poly_circle")
 def poly_circle(polygon: Points) -> Circle:
     """The circle around the middle of the points, with their mean distance from it."""
-    x, y = reduce(moved, _one_by_one(polygon), (0.0, 0.0))
+    x, y = reduce(moved, each(polygon), (0.0, 0.0))
     count = float(len(polygon))
     center = (divide(x, count), divide(y, count))
-    return center, divide(reduce(add, (distance(point, center) for point in _one_by_one(polygon)), 0.0), count)
+    return center, divide(reduce(add, (distance(point, center) for point in each(polygon)), 0.0), count)
 
 
 implements("poly_center")(lambda polygon: poly_circle(polygon)[0])
@@ -191,8 +188,9 @@ def poly_same(a: Points, b: Points) -> bool:
     for start, point in enumerate(b):
         breathe()
         if same_point(point, a[0]):
-            ahead = b[start:] + b[:start]
-            if all(map(same_point, ahead, a)) or all(map(same_point, (ahead[0], *reversed(ahead[1:])), a)):
+            ahead = chain(range(start, len(b)), range(start))
+            back = range(start, start - len(b), -1)
+            if any(all(map(same_point, map(b.__getitem__, places), each(a))) for places in (ahead, back)):
                 return True
     return False
 
@@ -275,7 +273,7 @@ def dist_ppoly(point: Point, polygon: Points) -> float:
     """Between a point and a polygon."""
     if place_in(point, polygon) != 0:
         return 0.0
-    edges = ((polygon[0], polygon[-1]), *_edges(polygon, closed=False))
+    edges = chain([(polygon[0], polygon[-1])], _edges(polygon, closed=False))
     found = _least(nearest_on_segment(edge, point)[0] for edge in edges)
     assert found is not None, "a polygon has a point"
     return found

@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 import operator
-import re
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
+from itertools import chain
 from typing import Any, Final
 
 from shardforge import copies
+from shardforge.chunks import frozen, repeated
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.hstore import Hstore, hstore_of
 from shardforge.sql.types.json import quote
+from shardforge.sql.types.long_trees import LongList, list_of, object_of
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
+from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Array, Jsonb, Record
 from shardforge.turns import each
 
-_NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?")
-
-
-def _texts(items: Iterable[str | None]) -> Array:
-    return Array(items)
+_NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z")
 
 
 # ---------------------------------------------------------------- making
@@ -51,7 +50,7 @@ def from_arrays(keys: Array | None, values: Array | None) -> Hstore | None:
     """Names and their texts. Raises: 2202E, 22004."""
     if keys is None:
         return None
-    items = [None] * len(keys.elements) if values is None else values.elements
+    items = repeated(None, len(keys.elements)) if values is None else values.elements
     if len(keys.dims) > 1 or (values is not None and len(values.dims) > 1):
         raise QueryError("wrong number of array subscripts", "2202E")
     if len(items) != len(keys.elements):
@@ -100,7 +99,7 @@ def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..
             fields = tuple((name, kind, -1) for name, kind in zip(row.names, row.types, strict=True))
         else:
             raise QueryError("record type has not been registered", "42809")
-        texts = dict(pairs)
+        texts = _by_name(pairs)
         values = [None] * len(fields) if row is None else list(row)
         for place, (name, kind, typmod) in enumerate(fields):
             if name in texts:
@@ -116,7 +115,7 @@ def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..
 
 
 def _by_name(value: Hstore) -> dict[str, str | None]:
-    return dict(each(value))
+    return dict(value) if isinstance(value, tuple) else object_of(LongList(value))
 
 
 @implements("hstore_fetchval")
@@ -136,7 +135,7 @@ def slice_array(value: Hstore, keys: Array) -> Array:
 def slice_pairs(value: Hstore, keys: Array) -> Hstore:
     """The pairs with these names."""
     wanted = keys.members(None)
-    return tuple(pair for pair in each(value) if pair[0] in wanted)
+    return frozen(pair for pair in each(value) if pair[0] in wanted)
 
 
 implements("hstore_exists")(lambda value, key: key in _by_name(value))
@@ -157,31 +156,31 @@ implements("hstore_contained")(lambda value, other: contains(other, value))
 
 # ---------------------------------------------------------------- changing
 
-implements("hstore_concat")(lambda value, other: hstore_of((*other, *value)))
-implements("hstore_delete")(lambda value, key: tuple(pair for pair in each(value) if pair[0] != key))
+implements("hstore_concat")(lambda value, other: hstore_of(chain(other, value)))
+implements("hstore_delete")(lambda value, key: frozen(pair for pair in each(value) if pair[0] != key))
 
 
 @implements("hstore_delete_array")
 def without_names(value: Hstore, keys: Array) -> Hstore:
     """Without the pairs that have these names."""
     unwanted = keys.members(None)
-    return tuple(pair for pair in each(value) if pair[0] not in unwanted)
+    return frozen(pair for pair in each(value) if pair[0] not in unwanted)
 
 
 @implements("hstore_delete_hstore")
 def without_pairs(value: Hstore, other: Hstore) -> Hstore:
     """Without the pairs of the other."""
-    unwanted = set(each(other))
-    return tuple(pair for pair in each(value) if pair not in unwanted)
+    unwanted = _by_name(other)
+    return frozen(pair for pair in each(value) if unwanted.get(pair[0], False) != pair[1])
 
 
 # ---------------------------------------------------------------- taking apart
 
-implements("hstore_akeys")(lambda value: _texts([key for key, _ in each(value)]))
-implements("hstore_avals")(lambda value: _texts([item for _, item in each(value)]))
-implements("hstore_skeys")(lambda value: iter([key for key, _ in each(value)]))
-implements("hstore_svals")(lambda value: iter([item for _, item in each(value)]))
-implements("hstore_to_array")(lambda value: _texts([text for pair in each(value) for text in pair]))
+implements("hstore_akeys")(lambda value: Array(map(operator.itemgetter(0), value)))
+implements("hstore_avals")(lambda value: Array(map(operator.itemgetter(1), value)))
+implements("hstore_skeys")(lambda value: map(operator.itemgetter(0), value))
+implements("hstore_svals")(lambda value: map(operator.itemgetter(1), value))
+implements("hstore_to_array")(lambda value: Array(chain.from_iterable(value)))
 
 
 @implements("hstore_to_matrix")
@@ -199,7 +198,7 @@ def pair_rows(value: Hstore) -> Iterator[tuple[str, str | None]]:
 def _loose(item: str | None) -> Any:
     if item in ("t", "f"):
         return item == "t"
-    return Decimal(item) if item is not None and _NUMBER.fullmatch(item) else item
+    return Decimal(item) if item is not None and _NUMBER.match(item) else item
 
 
 def _json_text(item: str | None) -> str:
@@ -209,17 +208,19 @@ def _json_text(item: str | None) -> str:
 def _loose_text(item: str | None) -> str:
     if item in ("t", "f"):
         return "true" if item == "t" else "false"
-    return item if item is not None and _NUMBER.fullmatch(item) else _json_text(item)
+    return item if item is not None and _NUMBER.match(item) else _json_text(item)
 
 
 def _json(value: Hstore, text_of: Callable[[str | None], str]) -> str:
-    return copies.enclosed("{", [f"{quote(key)}: {text_of(item)}" for key, item in each(value)], ", ", "}")
+    return copies.enclosed("{", frozen(f"{quote(key)}: {text_of(item)}" for key, item in each(value)), ", ", "}")
 
 
 implements("hstore_to_json")(lambda value: _json(value, _json_text))
 implements("hstore_to_json_loose")(lambda value: _json(value, _loose_text))
-implements("hstore_to_jsonb")(lambda value: Jsonb(dict(each(value))))
-implements("hstore_to_jsonb_loose")(lambda value: Jsonb({key: _loose(item) for key, item in each(value)}))
+implements("hstore_to_jsonb")(lambda value: Jsonb(object_of(list_of(value))))
+implements("hstore_to_jsonb_loose")(
+    lambda value: Jsonb(object_of(list_of((key, _loose(item)) for key, item in each(value))))
+)
 
 # ---------------------------------------------------------------- comparing
 

@@ -19,8 +19,11 @@ import math
 import re
 import struct
 from collections.abc import Callable, Sequence
+from itertools import starmap
 from typing import Any, Final, TypeAlias
 
+from shardforge import copies
+from shardforge.chunks import CHUNK, frozen
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import (
@@ -36,10 +39,12 @@ from shardforge.sql.types.base import (
 from shardforge.sql.types.float_arithmetic import divide, multiply, subtract
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
-from shardforge.turns import parts
+from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.turns import each, parts
 
 Point: TypeAlias = tuple[float, float]
-Points: TypeAlias = tuple[Point, ...]
+Points: TypeAlias = Sequence[Point]
+"""They are `frozen`."""
 Line: TypeAlias = tuple[float, float, float]
 Segment: TypeAlias = tuple[Point, Point]
 Box: TypeAlias = tuple[Point, Point]
@@ -100,13 +105,11 @@ def line_through(point: Point, rise: float) -> Line:
 
 # ---------------------------------------------------------------- text
 
-_NUMBER: Final = re.compile(
-    r"\s*([+-]?(?:(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?|[iI][nN][fF](?:[iI][nN][iI][tT][yY])?|[nN][aA][nN]))"
-    r"\s*",
-    re.ASCII,
+_NUMBER: Final = TokenPattern(
+    r"(?a)\s*+([+-]?(?:(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?|(?i:inf(?:inity)?|nan)))\s*+"
 )
 _BLANKS: Final = re.compile(r"\s*", re.ASCII)
-_NESTED: Final = re.compile(r"\(\s*\(", re.ASCII)
+_BLANK: Final = tuple(" \t\n\r\f\v")
 _SIMPLE_POINT: Final = re.compile(r"\((-?[0-9]{1,15}(?:\.[0-9]{1,20})?),(-?[0-9]{1,15}(?:\.[0-9]{1,20})?)\)")
 
 
@@ -124,9 +127,8 @@ class _Reader:
 
     def blanks(self) -> None:
         """Go on behind blanks."""
-        found = _BLANKS.match(self.text, self.at)
-        assert found is not None, "there may be none"
-        self.at = found.end()
+        if self.text.startswith(_BLANK, self.at):
+            self.at = copies.run_end(_BLANKS, self.text, self.at)
 
     def next_is(self, mark: str) -> bool:
         """Whether it goes on with a mark."""
@@ -140,7 +142,11 @@ class _Reader:
 
     def is_nested(self) -> bool:
         """Whether it goes on with two opening parentheses."""
-        return _NESTED.match(self.text, self.at) is not None
+        return self.next_is("(") and self.text.startswith("(", copies.run_end(_BLANKS, self.text, self.at + 1))
+
+    def is_last_opening(self) -> bool:
+        """Whether it goes on with an opening parenthesis, and no other one follows."""
+        return self.next_is("(") and copies.find(self.text, "(", self.at + 1) < 0
 
     def close(self, other: str) -> None:
         """Go on behind a closing parenthesis, or behind another mark that may stand for it, and the blanks there."""
@@ -161,12 +167,16 @@ class _Reader:
         if found is None:
             raise self.failure()
         self.at = found.end()
-        word = found[1]
+        word = group_of(found, 1)
         return float(word) if word[-1] in "nNfFyY" else parse_float8(word)
 
     def pair(self) -> Point:
         """Two numbers, in parentheses or not."""
         self.blanks()
+        if simple := _SIMPLE_POINT.match(self.text, self.at):
+            self.at = simple.end()
+            self.blanks()
+            return float(simple[1]), float(simple[2])
         enclosed = self.next_is("(")
         if enclosed:
             self.at += 1
@@ -183,22 +193,23 @@ class _Reader:
         is_open = self.next_is("[")
         if is_open and not may_be_open:
             raise self.failure()
-        enclosed = is_open or self.text.rfind("(") == self.at or self.is_nested()
+        enclosed = is_open or self.is_last_opening() or self.is_nested()
         if enclosed:
             self.at += 1
-        found: list[Point] = []
-        for part in parts(range(count)):
-            for _ in part:
-                found.append(self.pair())
-                if self.next_is(","):
-                    self.at += 1
+        found = frozen(self._listed_pair() for _ in each(range(count)))
         if enclosed:
             self.close("]" if is_open else "")
-        return is_open, tuple(found)
+        return is_open, found
+
+    def _listed_pair(self) -> Point:
+        found = self.pair()
+        if self.next_is(","):
+            self.at += 1
+        return found
 
     def count(self) -> int:
         """How many points there are, by their commas."""
-        commas = self.text.count(",")
+        commas = copies.count(self.text, ",")
         if commas % 2 == 0:
             raise self.failure()
         return (commas + 1) // 2
@@ -264,7 +275,7 @@ def parse_path(text: str) -> Path:
     reader = _Reader(text, "path")
     count = reader.count()
     reader.blanks()
-    enclosed = reader.next_is("(") and text.rfind("(") == reader.at
+    enclosed = reader.is_last_opening()
     if enclosed:
         reader.at += 1
     is_open, points = reader.points(count, may_be_open=True)
@@ -315,14 +326,14 @@ def _pair_text(point: Point, number: Output) -> str:
     return f"({number(point[0])},{number(point[1])})"
 
 
-def _points_text(points: Sequence[Point], number: Output) -> str:
-    return ",".join([_pair_text(point, number) for part in parts(points) for point in part])
+def _points_text(points: Points, number: Output, first: str = "", last: str = "") -> str:
+    texts = [",".join([_pair_text(point, number) for point in part]) for part in parts(points)]
+    return copies.enclosed(first, texts, ",", last)
 
 
 def _path_text(path: Path, number: Output) -> str:
     closed, points = path
-    shown = _points_text(points, number)
-    return f"({shown})" if closed else f"[{shown}]"
+    return _points_text(points, number, *("()" if closed else "[]"))
 
 
 # ---------------------------------------------------------------- binary form
@@ -352,7 +363,7 @@ def _receive_circle(data: bytes) -> Circle:
     return (x, y), radius
 
 
-def _receive_points(data: bytes, type_name: str) -> Points:
+def _receive_points(data: bytes | memoryview, type_name: str) -> Points:
     if len(data) < _HEAD.size:
         raise cut_short()
     (count,) = _HEAD.unpack_from(data)
@@ -363,20 +374,18 @@ def _receive_points(data: bytes, type_name: str) -> Points:
         raise cut_short()
     if len(data) > size:
         raise bad_binary()
-    found: list[Any] = [
-        _PAIR.unpack_from(data, at) for part in parts(range(_HEAD.size, size, _PAIR.size)) for at in part
-    ]
-    return tuple(found)
+    return frozen(_PAIR.iter_unpack(memoryview(data)[_HEAD.size :]))
 
 
-def _send_points(points: Points) -> bytes:
-    return _HEAD.pack(len(points)) + b"".join([_PAIR.pack(x, y) for part in parts(points) for x, y in part])
+def _send_points(points: Points, head: bytes = b"") -> bytes:
+    pieces = [b"".join(starmap(_PAIR.pack, some)) for some in copies.slices(points, CHUNK)]
+    return copies.joined([head, _HEAD.pack(len(points)), *pieces])
 
 
 def _receive_path(data: bytes) -> Path:
     if not data:
         raise cut_short()
-    return data[0] != 0, _receive_points(data[1:], "path")
+    return data[0] != 0, _receive_points(memoryview(data)[1:], "path")
 
 
 def _without_equality(type_name: str) -> Callable[[Any], Any]:
@@ -400,7 +409,7 @@ CODECS = (
     Codec(
         oids.LSEG,
         plain(parse_segment),
-        _writer(lambda value, number: f"[{_points_text(value, number)}]"),
+        _writer(lambda value, number: _points_text(value, number, "[", "]")),
         plain(_receive_two),
         plain(lambda value: _pack_four(*value[0], *value[1])),
         sort_key=_without_equality("lseg"),
@@ -410,7 +419,7 @@ CODECS = (
         plain(parse_path),
         _writer(_path_text),
         plain(_receive_path),
-        plain(lambda value: bytes((value[0],)) + _send_points(value[1])),
+        plain(lambda value: _send_points(value[1], bytes((value[0],)))),
         sort_key=_without_equality("path"),
     ),
     Codec(
@@ -425,7 +434,7 @@ CODECS = (
     Codec(
         oids.POLYGON,
         plain(parse_polygon),
-        _writer(lambda value, number: f"({_points_text(value, number)})"),
+        _writer(lambda value, number: _points_text(value, number, "(", ")")),
         plain(lambda data: _receive_points(data, "polygon")),
         plain(_send_points),
         sort_key=_without_equality("polygon"),
