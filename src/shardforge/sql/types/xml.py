@@ -11,24 +11,66 @@ from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, TypeSettings, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
+from shardforge.turns import breathe
 
-_DECLARATION: Final = re.compile(r"<\?xml\s[^>]*\?>")
+_DECLARATION: Final = re.compile(r"<\?xml\s")
 _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']")
+_SPACE: Final = re.compile(r"\s*+")
+_PIECE: Final = 1 << 17
+"""Expat reads so many characters in a few milliseconds."""
+_TOKEN_BYTES_MAX: Final = 10_000_000
+"""Of a tag or a comment, as in libxml2. Expat reads one that has not ended again with each piece."""
+_KEPT_MAX: Final = 100_000
+"""Different names, and elements in one another: expat moves and frees its tables of them in one call."""
+
+
+def declaration_end(text: str, start: int = 0) -> int:
+    """Behind the declaration that begins at a place; that place if none does."""
+    if _DECLARATION.match(text, start) is None:
+        return start
+    end = copies.find(text, ">", start)
+    return end + 1 if end > 0 and text[end - 1] == "?" else start
 
 
 def problem_of(text: str, *, document: bool) -> str:
     """What is wrong with a document, or else with content, which is anything that may stand in one; "" for nothing."""
-    declaration = _DECLARATION.match(text)
-    inside = text[declaration.end() :] if declaration else text
-    if not document and not inside.lstrip().startswith("<!DOCTYPE"):
-        inside = copies.enclosed("<content>", [inside], "", "</content>")
+    start = declaration_end(text)
+    is_content = not document and not text.startswith("<!DOCTYPE", copies.run_end(_SPACE, text, start))
     parser = expat.ParserCreate()
     try:
-        for piece in copies.slices(inside, copies.PIECE):
-            parser.Parse(piece, False)
-        parser.Parse("", True)
+        parser.Parse("<content>" * is_content, False)
+        if len(text) <= _PIECE:
+            parser.Parse(text[start:], False)
+        elif problem := _read_in_pieces(parser, text, start):
+            return problem
+        parser.Parse("</content>" * is_content, True)
     except expat.ExpatError as error:
         return expat.ErrorString(error.code)
+    return ""
+
+
+def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
+    """The limit that a long text exceeds; "" for none. Raises: ExpatError."""
+    depth = given = 0
+
+    def opened(_name: str, _attributes: object) -> None:
+        nonlocal depth
+        depth += 1
+
+    def closed(_name: str) -> None:
+        nonlocal depth
+        depth -= 1
+
+    parser.StartElementHandler, parser.EndElementHandler = opened, closed
+    for at in range(start, len(text), _PIECE):
+        piece = text[at : at + _PIECE]
+        parser.Parse(piece, False)
+        given += len(piece.encode())
+        if given - parser.CurrentByteIndex > _TOKEN_BYTES_MAX:
+            return "a tag or comment is too long"
+        if max(depth, len(parser.intern)) > _KEPT_MAX:
+            return "too many different names, or elements in one another"
+        breathe()
     return ""
 
 
@@ -37,12 +79,12 @@ def parse_xml(text: str) -> str:
     problem = problem_of(text, document=False)
     if problem:
         raise QueryError("invalid XML content", "2200N", detail=problem)
-    declaration = _DECLARATION.match(text)
-    if declaration is None:
+    end = declaration_end(text)
+    if not end:
         return text
-    alone = _STANDALONE.search(declaration[0])
+    alone = _STANDALONE.search(text, 0, end)
     kept = f'<?xml version="1.0" standalone="{alone[1]}"?>' if alone else ""
-    return kept + text[declaration.end() :]
+    return copies.enclosed(kept, [copies.cut(text, end, len(text))], "", "")
 
 
 def _receiver(settings: TypeSettings) -> Receive:
