@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import json
 import operator
-import re
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from functools import lru_cache, reduce
-from typing import Any, Final
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
 
-from shardforge.errors import QueryError
+from shardforge.chunks import frozen
+from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch_match import matches
@@ -27,19 +28,22 @@ from shardforge.sql.functions.textsearch_words import (
 from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
+    TOKENS_MAX,
     WEIGHTS,
     Both,
     Not,
     Query,
     TsVector,
     Word,
+    check_query_size,
     format_query,
     parse_query,
     read_query,
     vector_of,
 )
+from shardforge.sql.types.tokens import TokenPattern, group_of
 from shardforge.sql.types.values import Array, Jsonb
-from shardforge.turns import breathe
+from shardforge.turns import breathe, each
 
 _STOP: Final = Word("")
 """Stands for a word that the dictionary leaves out."""
@@ -78,6 +82,7 @@ class Number(str):
 
 def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
     """The parts of a document that are of these kinds, in order."""
+    breathe()
     if isinstance(tree, Decimal | Number):
         if "numeric" in kinds:
             yield f"{tree:f}" if isinstance(tree, Decimal) else str(tree)
@@ -88,7 +93,7 @@ def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
         if "boolean" in kinds:
             yield "true" if tree else "false"
     elif isinstance(tree, dict | Pairs):
-        for name, item in tree.items() if isinstance(tree, dict) else tree:
+        for name, item in tree.items() if isinstance(tree, dict) else tree.members:
             if "key" in kinds:
                 yield name
             yield from _texts(item, kinds)
@@ -97,8 +102,10 @@ def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
             yield from _texts(item, kinds)
 
 
-class Pairs(tuple[tuple[str, Any], ...]):
+class Pairs(NamedTuple):
     """An object of a json document, whose names are in the order in which they are written, and may come twice."""
+
+    members: list[tuple[str, Any]]
 
 
 def _wanted(flags: Jsonb) -> frozenset[str]:
@@ -110,25 +117,26 @@ def _wanted(flags: Jsonb) -> frozenset[str]:
     for flag in flags.value if isinstance(flags.value, list | tuple) else [flags.value]:
         if not isinstance(flag, str):
             raise QueryError("flag array element is not a string", "22023", hint=hint)
-        if flag.lower() not in (*_KINDS, "all"):
-            raise QueryError(f'wrong flag in flag array: "{flag}"', "22023", hint=hint)
+        if abridged(flag).lower() not in (*_KINDS, "all"):
+            raise QueryError(f'wrong flag in flag array: "{abridged(flag)}"', "22023", hint=hint)
         found.update(_KINDS if flag.lower() == "all" else (flag.lower(),))
     return frozenset(found)
 
 
 def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVector:
     """The lexemes of parts of a document. A position is left free after each part, so that no phrase spans two."""
-    found: list[tuple[str, tuple[int]]] = []
-    at = 0
-    for text in _texts(tree, kinds):
-        breathe()
-        before = len(found)
-        place = 0
-        for word, place in words(config, text):
-            if word.lexeme:
-                found.append((word.lexeme, (min(at + place, POSITION_MAX) << 2,)))
-        at += place + (len(found) > before)
-    return vector_of(found)
+
+    def entries() -> Iterator[tuple[str, tuple[int]]]:
+        at = 0
+        for text in _texts(tree, kinds):
+            place, any_found = 0, False
+            for word, place in words(config, text):
+                if word.lexeme:
+                    any_found = True
+                    yield word.lexeme, (min(at + place, POSITION_MAX) << 2,)
+            at += place + any_found
+
+    return vector_of(entries())
 
 
 def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb) -> TsVector:
@@ -155,7 +163,7 @@ def strings_of_jsonb(config: Configuration, document: Jsonb) -> TsVector:
 
 
 def _last(vector: TsVector) -> int:
-    return max((place >> 2 for _, places in vector for place in places), default=0)
+    return max((place >> 2 for _, places in each(vector) for place in places), default=0)
 
 
 def strings_of_json(config: Configuration, document: str) -> TsVector:
@@ -175,11 +183,11 @@ implements("get_current_ts_config", context=True)(current)
 def concat(vector: TsVector, other: TsVector) -> TsVector:
     """Both, the places of the other behind those of the first."""
     shift = _last(vector)
-    moved = [
+    moved = (
         (lexeme, [min((place >> 2) + shift, POSITION_MAX) << 2 | place & 3 for place in places])
         for lexeme, places in other
-    ]
-    return vector_of([*vector, *moved])
+    )
+    return vector_of(chain(vector, moved))
 
 
 def _weight(letter: str) -> int:
@@ -193,14 +201,14 @@ def _weight(letter: str) -> int:
 def setweight(vector: TsVector, letter: str) -> TsVector:
     """All places with another weight."""
     weight = _weight(letter)
-    return tuple((lexeme, tuple(place & ~3 | weight for place in places)) for lexeme, places in vector)
+    return frozen((lexeme, tuple(place & ~3 | weight for place in places)) for lexeme, places in each(vector))
 
 
 @implements("tsvector_setweight_by_filter")
 def setweight_of(vector: TsVector, letter: str, wanted: Array) -> TsVector:
     """The places of some lexemes with another weight."""
-    changed = dict(setweight(vector, letter))
-    return tuple((lexeme, changed[lexeme] if lexeme in wanted.elements else places) for lexeme, places in vector)
+    chosen = wanted.members(None)
+    return frozen(new if new[0] in chosen else old for old, new in zip(vector, setweight(vector, letter), strict=True))
 
 
 @implements("tsvector_filter")
@@ -209,14 +217,14 @@ def ts_filter(vector: TsVector, letters: Array) -> TsVector:
     if None in letters.elements:
         raise QueryError("weight array may not contain nulls", "22004")
     weights = {_weight(letter) for letter in letters.elements}
-    kept = ((lexeme, tuple(place for place in places if place & 3 in weights)) for lexeme, places in vector)
-    return tuple((lexeme, places) for lexeme, places in kept if places)
+    kept = ((lexeme, tuple(place for place in places if place & 3 in weights)) for lexeme, places in each(vector))
+    return frozen((lexeme, places) for lexeme, places in kept if places)
 
 
-implements("tsvector_strip")(lambda vector: tuple((lexeme, ()) for lexeme, _ in vector))
+implements("tsvector_strip")(lambda vector: frozen((lexeme, ()) for lexeme, _ in vector))
 implements("tsvector_length")(len)
-implements("tsvector_delete_str")(lambda vector, gone: tuple(entry for entry in vector if entry[0] != gone))
-implements("tsvector_delete_arr")(lambda vector, gone: tuple(e for e in vector if e[0] not in gone.elements))
+implements("tsvector_delete_str")(lambda vector, gone: frozen(entry for entry in vector if entry[0] != gone))
+implements("tsvector_delete_arr")(lambda vector, gone: frozen(e for e in vector if e[0] not in gone.members(None)))
 implements("tsvector_to_array")(lambda vector: Array(lexeme for lexeme, _ in vector))
 
 
@@ -280,7 +288,10 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
 
 
 def _words(config: Configuration, text: str, weights: int = 0, prefix: bool = False) -> list[tuple[Query, int]]:
-    return [(Word(w.lexeme, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme]
+    found = ((Word(w.lexeme, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme)
+    some: list[tuple[Query, int]] = list(islice(found, TOKENS_MAX // 2 + 1))
+    check_query_size(2 * len(some) - 1)
+    return some
 
 
 def _finished(tree: Query | None) -> str:
@@ -304,17 +315,20 @@ def phraseto_tsquery(config: Configuration, text: str) -> str:
     return _finished(_joined(_words(config, text), "<>"))
 
 
-_WEB: Final = re.compile(r'\s*(-*)(?:"([^"]*)"?|([^\s"]+))')
+_WEB: Final = TokenPattern(r'\s*+(-*)(?:"([^"]*)"?|([^\s"]+))')
 
 
 def websearch_to_tsquery(config: Configuration, text: str) -> str:
     """As search engines read it: "a phrase", or, -not. Nothing is an error."""
     found: list[list[Query]] = [[]]
     alternative = False
-    for part in _WEB.finditer(text):
+    at = count = 0
+    while part := _WEB.match(text, at):
         breathe()
-        minus, phrase, word = part.groups(default="")
-        if word.lower() == "or" and not minus and found[-1]:
+        at, count = part.end(), count + 1
+        check_query_size(2 * count - 1)
+        minus, phrase, word = (group_of(part, number) for number in (1, 2, 3))
+        if len(word) == len("or") and word.lower() == "or" and not minus and found[-1]:
             alternative = True
             continue
         tree = _joined(_words(config, phrase or word), "<>")

@@ -7,19 +7,24 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from shardforge import copies
+from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.textsearch import Number, Pairs, operands_of, read_json, with_configuration
 from shardforge.sql.functions.textsearch_dictionaries import found_by
 from shardforge.sql.functions.textsearch_match import holds
 from shardforge.sql.functions.textsearch_parser import tokens
 from shardforge.sql.functions.textsearch_words import Configuration
+from shardforge.sql.types.json import quote
+from shardforge.sql.types.long_trees import LongList, like, object_of
 from shardforge.sql.types.textsearch import Query, Word, parse_query
 from shardforge.sql.types.textsearch_names import TOKENS
+from shardforge.sql.types.tokens import check_short
 from shardforge.sql.types.values import Jsonb
-from shardforge.turns import ROWS, breathe
+from shardforge.turns import ROWS, breathe, each
 
 _USUAL: Final = {
     "startsel": "<b>",
@@ -31,7 +36,7 @@ _USUAL: Final = {
     "maxfragments": "0",
     "fragmentdelimiter": " ... ",
 }
-_OPTION: Final = re.compile(r"""\s*(\w+)\s*=\s*(?:"((?:[^"]|"")*)"|'((?:[^']|'')*)'|([^,]*?))\s*(?:,|\Z)""")
+_OPTION: Final = re.compile(r"""(?<!\w)(\w++)\s*+=\s*(?:"((?:[^"]|"")*)"|'((?:[^']|'')*)'|([^,]*?))\s*(?:,|\Z)""")
 
 
 class _Piece(NamedTuple):
@@ -72,13 +77,14 @@ _NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uin
 
 def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool) -> list[_Piece]:
     """The tokens of a text. Unless all of it is shown, a space stands for each tag."""
-    made: list[_Piece] = []
+    made: list[_Piece] = [] if len(text) <= copies.STRETCH else LongList()
     position = 0
+    breathe()
     for count, token in enumerate(tokens(text), 1):
         if count % ROWS == 0:
             breathe()
         dictionaries = config.get(token.kind)
-        known = None if dictionaries is None else found_by(dictionaries, token.text)
+        known = None if dictionaries is None else found_by(dictionaries, token.text[: copies.STRETCH])
         position += known is not None
         if token.kind in _WHOLE:
             continue
@@ -94,9 +100,17 @@ def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool
     return made
 
 
+def _between(pieces: list[_Piece], first: int, last: int) -> Iterable[_Piece]:
+    return map(pieces.__getitem__, each(range(first, last + 1)))
+
+
+def _beside(parts: list[_Part], first: int, last: int) -> list[_Part]:
+    return like(parts, (part for part in parts if part.last < first or part.first > last))
+
+
 def _covers(tree: Query, pieces: list[_Piece], length_max: int) -> Iterator[tuple[int, int]]:
     """(first, last) of the shortest stretch from each word on that fulfils the query."""
-    places = [at for at, piece in enumerate(pieces) if piece.found]
+    places = like(pieces, (at for at, piece in enumerate(pieces) if piece.found))
 
     def fulfilled(part: list[int]) -> bool:
         def find(word: Word) -> tuple[int, ...] | None:
@@ -140,26 +154,32 @@ class _Headline:
         """The headline."""
         if self.whole:
             return self._marked(pieces)
-        covers = list(_covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
+        covers = like(pieces, _covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
         if self.fragments and covers:
-            return self.between.join(self._marked(pieces[a : b + 1]) for a, b in self._several(pieces, covers))
+            shown = [self._marked(_between(pieces, a, b)) for a, b in self._several(pieces, covers)]
+            return copies.enclosed("", shown, self.between, "")
         first, last = self._best(pieces, covers)
-        return self._marked(pieces[first : last + 1])
+        return self._marked(_between(pieces, first, last))
 
-    def _marked(self, pieces: list[_Piece]) -> str:
+    def _marked(self, pieces: Iterable[_Piece]) -> str:
         shown = (piece for piece in pieces if not piece.again)
-        return "".join(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in shown)
+        return copies.enclosed(
+            "", frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in shown), "", ""
+        )
 
     def _is_bad_end(self, piece: _Piece) -> bool:
-        return (not piece.found or piece.again) and (piece.kind in _NO_ENDS or len(piece.text.encode()) <= self.short)
+        return (not piece.found or piece.again) and (
+            piece.kind in _NO_ENDS or len(copies.encoded(piece.text)) <= self.short
+        )
 
     def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
         best: tuple[tuple[bool, int, bool], int, int] | None = None
         for cover in covers:
+            breathe()
             first, last = self._around(pieces, *cover)
             score = (
                 first <= cover[0] and last >= cover[1],
-                sum(bool(piece.found) for piece in pieces[first : last + 1]),
+                sum(bool(piece.found) for piece in _between(pieces, first, last)),
                 not self._is_bad_end(pieces[last]),
             )
             if best is None or score > best[0]:
@@ -204,13 +224,13 @@ class _Headline:
 
     def _several(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """The parts of covers with the most words of the query, each with text on both sides."""
-        parts = [part for cover in covers for part in self._parts(pieces, *cover)]
+        parts = like(covers, (part for cover in covers for part in self._parts(pieces, *cover)))
         chosen: list[tuple[int, int]] = []
         while parts and len(chosen) < self.fragments:
             best = max(parts, key=lambda part: (part.found, -part.words))
             first, last = self._stretched(pieces, best, {at for a, b in chosen for at in range(a, b + 1)})
             chosen.append((first, last))
-            parts = [part for part in parts if part.last < first or part.first > last]
+            parts = _beside(parts, first, last)
         joined: list[tuple[int, int]] = []
         for first, last in sorted(chosen):
             if joined and joined[-1][1] + 1 == first:
@@ -260,6 +280,7 @@ class _Headline:
 
 
 def _options(text: str) -> dict[str, str]:
+    check_short(text, "the text of a headline's options")
     found = dict(_USUAL)
     for name, in_quotes, in_single, plain in _OPTION.findall(text) if text.strip() else ():
         if name.lower() not in found:
@@ -282,9 +303,10 @@ def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, option
     def changed(tree: Any) -> Any:
         if isinstance(tree, str):
             return headline(config, tree, query, options)
+        breathe()
         if isinstance(tree, dict):
-            return {key: changed(item) for key, item in tree.items()}
-        return [changed(item) for item in tree] if isinstance(tree, list | tuple) else tree
+            return object_of(like(tree, ((key, changed(item)) for key, item in tree.items())))
+        return like(tree, map(changed, tree)) if isinstance(tree, list) else tree
 
     return Jsonb(changed(document.value))
 
@@ -296,10 +318,11 @@ def headline_of_json(config: Configuration, document: str, query: str, options: 
         if isinstance(tree, Number):
             return tree
         if isinstance(tree, str):
-            return json.dumps(headline(config, tree, query, options), ensure_ascii=False)
+            return quote(headline(config, tree, query, options))
+        breathe()
         if isinstance(tree, Pairs):
-            return "{" + ",".join(f"{json.dumps(name, ensure_ascii=False)}:{text(item)}" for name, item in tree) + "}"
-        return "[" + ",".join(map(text, tree)) + "]" if isinstance(tree, list) else json.dumps(tree)
+            return copies.enclosed("{", frozen(f"{quote(name)}:{text(item)}" for name, item in tree.members), ",", "}")
+        return copies.enclosed("[", frozen(map(text, tree)), ",", "]") if isinstance(tree, list) else json.dumps(tree)
 
     return text(read_json(document))
 

@@ -14,7 +14,8 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.textsearch import POSITION_MAX, Both, Not, Query, TsVector, Word, parse_query
-from shardforge.sql.types.values import Array
+from shardforge.sql.types.values import Array, in_order
+from shardforge.turns import ROWS, breathe, each
 
 Places = tuple[int, ...]
 Find = Callable[[Word], "Places | None"]
@@ -25,6 +26,7 @@ def finder(vector: TsVector) -> Find:
     """Where the words of a query are in a vector."""
 
     def find(word: Word) -> Places | None:
+        breathe()
         at = bisect_left(vector, (word.lexeme,))
         found: list[Places] = []
         while at < len(vector) and (
@@ -38,7 +40,11 @@ def finder(vector: TsVector) -> Find:
             else:
                 found.append(places)
             at += 1
-        return None if not found else found[0] if len(found) == 1 else tuple(sorted({p for ps in found for p in ps}))
+            if at % ROWS == 0:
+                breathe()
+        if len(found) <= 1:
+            return found[0] if found else None
+        return tuple(sorted({place for places in each(found) for place in places}))
 
     return find
 
@@ -140,10 +146,11 @@ def _weights(given: Array | None) -> tuple[float, ...]:
 
 def _words(tree: Query) -> list[Word]:
     if isinstance(tree, Word):
+        breathe()
         return [tree]
     if isinstance(tree, Not):
         return _words(tree.arg)
-    return list(dict.fromkeys(sorted(_words(tree.left) + _words(tree.right), key=lambda word: word.lexeme)))
+    return list(dict.fromkeys(in_order(_words(tree.left) + _words(tree.right), lambda word: word.lexeme)))
 
 
 def _distance(steps: int) -> float:
@@ -167,11 +174,12 @@ def _rank_together(words: list[Word], find: Find, weights: tuple[float, ...]) ->
     total = -1.0
     found = [find(word) for word in words]
     for number, places in enumerate(found):
-        for before in found[:number]:
+        for before in each(found[:number]):
             if places is None or before is None:
                 continue
             for one in places or _NOWHERE:
-                for other in before or _NOWHERE:
+                breathe()
+                for other in each(before or _NOWHERE):
                     steps = abs((one >> 2) - (other >> 2))
                     if not steps and places and before:
                         continue
@@ -220,6 +228,7 @@ def _covers(tree: Query, places: list[_Occurrence]) -> Iterator[tuple[int, int]]
     """(first, last) occurrence of each shortest stretch that fulfils the query."""
 
     def fulfilled(known: dict[Word, list[int]]) -> bool:
+        breathe()
         return holds(tree, lambda word: tuple(known[word]) if word in known else None)
 
     start = 0
@@ -257,9 +266,9 @@ def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: 
     find, given = finder(vector), _weights(weights)
     words: dict[int, set[Word]] = {}
     for word in _words(tree):
-        for place in find(word) or ():
+        for place in each(find(word) or ()):
             words.setdefault(place, set()).add(word)
-    places = [_Occurrence(place >> 2, place & 3, frozenset(words[place])) for place in sorted(words)]
+    places = [_Occurrence(place >> 2, place & 3, frozenset(words[place])) for place in each(sorted(words))]
     total = spread = before = 0.0
     count = 0
     for first, last in _covers(tree, places):

@@ -10,15 +10,19 @@ import re
 import unicodedata
 from collections.abc import Iterator
 from functools import cache
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final, NamedTuple
 
+import regex
+
+from shardforge import copies
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.turns import on_thread
 
 _KINDS: Final = {alias: number for number, alias, _ in TOKENS}
 BLANK: Final = _KINDS["blank"]
 _TAG: Final = _KINDS["tag"]
+_TAG_BEGINS: Final = re.compile("<[A-Za-z/:_!?]")
 _DIGIT: Final = re.compile("[0-9]")
 _WITHOUT_CONTENT: Final = re.compile(r"<(?:script|style)[\s>]", re.IGNORECASE)
 """Tags up to whose end nothing is text."""
@@ -130,6 +134,8 @@ for _several in ("word", "url_path", "url", "tag"):
 
 def _kind_of_word(word: str, kinds: tuple[int, int, int]) -> int:
     """One of the kinds for a word of ASCII letters, of letters, and with digits."""
+    if len(word) > copies.SMALL:
+        return kinds[max(kinds.index(_kind_of_word(part, kinds)) for part in copies.slices(word, copies.SMALL))]
     if word.isascii():
         return kinds[0 if word.isalpha() else 2]
     return kinds[2 if _DIGIT.search(word) else 1]
@@ -140,11 +146,31 @@ _HYPHENATED: Final = (_KINDS["asciihword"], _KINDS["hword"], _KINDS["numhword"])
 _PARTS: Final = (_KINDS["hword_asciipart"], _KINDS["hword_part"], _KINDS["hword_numpart"])
 
 
+def _matches(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
+    return pattern.finditer(text, at) if len(text) <= copies.SMALL else _matches_in_windows(pattern, text, at)
+
+
+def _matches_in_windows(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
+    """`re` keeps the interpreter, so it sees a window. A token that may go on behind that is matched on a thread."""
+    while found := pattern.match(text, at, at + copies.SMALL):
+        is_long = found.end() - at > copies.SMALL // 2
+        if is_long or (found.lastgroup in ("blank", "script") and _TAG_BEGINS.match(text, at)):
+            whole = on_thread(_whole_match, pattern, text, at)
+            found = whole if is_long or whole.lastgroup == "tag" else found
+        yield found
+        at = found.end()
+
+
+def _whole_match(pattern: re.Pattern[str], text: str, at: int) -> re.Match[str]:
+    found: re.Match[str] = regex.compile(pattern.pattern, regex.DOTALL).match(text, at, concurrent=True)
+    return found
+
+
 def tokens(text: str) -> Iterator[Token]:
     """The tokens of a text in order; parts of one follow it."""
     at, hidden, comments = 0, False, True
     while at < len(text):
-        for found in _pattern(hidden=hidden, comments=comments).finditer(text, at):
+        for found in _matches(_pattern(hidden=hidden, comments=comments), text, at):
             form = found.lastgroup or ""
             start, at = found.span()
             kind = _FORMS.get(form)
@@ -161,7 +187,7 @@ def tokens(text: str) -> Iterator[Token]:
                 at, hidden = start, True
                 break
             elif form == "comment":
-                end = text.find("-->", at)
+                end = copies.find(text, "-->", at)
                 if end < 0:
                     at, comments = start, False  # no other one has an end
                 else:
@@ -181,8 +207,8 @@ def _parts(found: re.Match[str]) -> Iterator[Token]:
         yield Token(_KINDS["url_path"], found["url_path"], *found.span("url_path"))
     else:
         whole = found["hyphenated"]
-        yield Token(_kind_of_word(whole.replace("-", ""), _HYPHENATED), whole, *found.span("hyphenated"))
-        for place, part in enumerate(whole.split("-")):
+        yield Token(_kind_of_word(copies.replaced(whole, "-", ""), _HYPHENATED), whole, *found.span("hyphenated"))
+        for place, part in enumerate(chain.from_iterable(copies.fields(whole, "-"))):
             if place:
                 yield Token(BLANK, "-", start - 1, start)
             yield Token(_kind_of_word(part, _PARTS), part, start, start + len(part))

@@ -103,7 +103,10 @@ def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
 
 
 def _is_too_long(word: str) -> bool:
-    return len(word) * _BYTES_OF_CHARACTER_MAX > LEXEME_BYTES_MAX and len(word.encode()) > LEXEME_BYTES_MAX
+    return (
+        len(word) * _BYTES_OF_CHARACTER_MAX > LEXEME_BYTES_MAX
+        and len(word[: LEXEME_BYTES_MAX + 1].encode()) > LEXEME_BYTES_MAX
+    )
 
 
 def lexemes(known: Configuration, text: str) -> Iterator[tuple[str, int]]:

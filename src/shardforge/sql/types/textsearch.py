@@ -7,23 +7,28 @@ Source: PostgreSQL 15, src/backend/utils/adt/{tsvector,tsvector_parser,tsquery}.
 
 from __future__ import annotations
 
-import json
 import re
 import struct
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from functools import lru_cache
+from itertools import chain, starmap
 from typing import Final, NamedTuple, TypeAlias
 
-from shardforge.errors import QueryError
+from shardforge import copies
+from shardforge.chunks import frozen
+from shardforge.errors import QueryError, abridged
+from shardforge.hashtables import roomy
+from shardforge.json_texts import lexemes_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
-from shardforge.sql.types.tokens import TokenPattern
-from shardforge.turns import breathe, each
+from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.sql.types.values import in_order
+from shardforge.turns import ROWS, breathe, each
 
-TsVector: TypeAlias = tuple[tuple[str, tuple[int, ...]], ...]
+TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
+"""The lexemes are `frozen`."""
 
 WEIGHTS: Final = "DCBA"
 POSITION_MAX: Final = 16383
@@ -38,7 +43,9 @@ _WORD_AHEAD: Final = TokenPattern(r"\s*+\S")
 _LEXEME: Final = TokenPattern(
     r"\s*(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]++|\\.)*|:(?=\S)(?:[^\s\\]++|\\.)*))", re.DOTALL
 )
-_PLACES: Final = TokenPattern(r":(\d+[Dd]*[ABCabc*]?(?:,\d+[Dd]*[ABCabc*]?)*)(?=\s|\Z)")
+_PLACES: Final = TokenPattern(r":([\dABCDabcd*,]++)(?=\s|\Z)")
+_PLACE: Final = re.compile(r"\d{1,4000}+[Dd]{0,4000}+[ABCabc*]?")
+"""Python reads no longer number."""
 _ESCAPED: Final = TokenPattern(r"\\(.)|''", re.DOTALL)
 
 
@@ -53,23 +60,30 @@ def quoted(lexeme: str) -> str:
 
 def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
     """The vector of lexemes with their places; of a position with two weights, the higher one counts."""
-    found: dict[str, dict[int, int]] = {}
+    found: MutableMapping[str, dict[int, int]] = {}
     for lexeme, given in places:
         breathe()
-        known = found.setdefault(lexeme, {})
+        known = found.get(lexeme)
+        if known is None:
+            if len(found) > FEW:
+                found = roomy(found)
+            known = found[lexeme] = {}
         for place in given:
             known[place >> 2] = max(place & 3, known.get(place >> 2, 0))
-    vector = tuple(
-        (lexeme, tuple(position << 2 | known[position] for position in sorted(known)[:PLACES_MAX]))
-        for lexeme, known in each(sorted(found.items()))
-    )
-    if len(vector) > FEW:
+    vector = frozen((lexeme, _in_order(found[lexeme])) for lexeme in in_order(found, None))
+    if len(vector) > FEW or max(map(len, found), default=0) > LEXEME_BYTES_MAX:
         _check_size(sum(_stored_size(lexeme, places) for lexeme, places in each(vector)))
     return vector
 
 
+def _in_order(weights: dict[int, int]) -> tuple[int, ...]:
+    if len(weights) > ROWS:
+        breathe()
+    return tuple([position << 2 | weights[position] for position in sorted(weights)[:PLACES_MAX]])
+
+
 def _stored_size(lexeme: str, places: tuple[int, ...]) -> int:
-    size = len(lexeme.encode())
+    size = len(copies.encoded(lexeme))
     return size + size % 2 + 2 + 2 * len(places) if places else size
 
 
@@ -80,37 +94,51 @@ def _check_size(size: int) -> None:
 
 def parse_vector(text: str) -> TsVector:
     """`'fat cat':1A,2 dog`. Raises: 42601."""
-    found: list[tuple[str, list[int]]] = []
+    return vector_of(_entries(text))
+
+
+def _syntax_error(type_name: str, text: str) -> QueryError:
+    return QueryError(f'syntax error in {type_name}: "{abridged(text)}"', "42601")
+
+
+def _entries(text: str) -> Iterator[tuple[str, Sequence[int]]]:
     at = total = 0
     while _WORD_AHEAD.match(text, at):
         breathe()
         lexeme = _LEXEME.match(text, at)
         if lexeme is None:
-            raise QueryError(f'syntax error in tsvector: "{text}"', "42601")
+            raise _syntax_error("tsvector", text)
         at = lexeme.end()
-        places: list[int] = []
+        places: Sequence[int] = ()
         if text.startswith(":", at):
             given = _PLACES.match(text, at)
             if given is None:
-                raise QueryError(f'syntax error in tsvector: "{text}"', "42601")
+                raise _syntax_error("tsvector", text)
             at = given.end()
-            places = [_place(part, text) for part in given[1].split(",")]
-        word = _plain(lexeme[2] if lexeme[1] is None else lexeme[1])
+            places = _places(group_of(given, 1), text)
+        word = _plain(group_of(lexeme, 2 if lexeme.start(1) < 0 else 1))
         if not word:
-            raise QueryError(f'syntax error in tsvector: "{text}"', "42601")
-        size = len(word.encode())
+            raise _syntax_error("tsvector", text)
+        size = len(copies.encoded(word))
         if size > LEXEME_BYTES_MAX:
             raise QueryError(f"word is too long ({size} bytes, max {LEXEME_BYTES_MAX} bytes)", "54000")
         _check_size(total)
         total += size
-        found.append((word, places))
-    return vector_of(found)
+        yield word, places
+
+
+def _places(written: str, text: str) -> Sequence[int]:
+    if len(written) <= copies.STRETCH:
+        return [_place(part, text) for part in written.split(",")]
+    return frozen(_place(part, text) for part in chain.from_iterable(copies.fields(written, ",")))
 
 
 def _place(part: str, text: str) -> int:
+    if _PLACE.fullmatch(part) is None:
+        raise _syntax_error("tsvector", text)
     number = int(part.rstrip("ABCDabcd*"))
     if number == 0:
-        raise QueryError(f'wrong position info in tsvector: "{text}"', "42601")
+        raise QueryError(f'wrong position info in tsvector: "{abridged(text)}"', "42601")
     # PostgreSQL reads a star as the weight A.
     weight = 0 if part[-1].isdigit() else WEIGHTS.index(part[-1].upper().replace("*", "A"))
     return min(number, POSITION_MAX) << 2 | weight
@@ -118,11 +146,12 @@ def _place(part: str, text: str) -> int:
 
 def format_vector(value: TsVector) -> str:
     """Lexemes in quotes, places behind them; D is not written."""
-    parts = []
-    for lexeme, places in value:
-        shown = ",".join([f"{place >> 2}{WEIGHTS[place & 3] if place & 3 else ''}" for place in places])
-        parts.append(f"{quoted(lexeme)}:{shown}" if shown else quoted(lexeme))
-    return " ".join(parts)
+    return copies.enclosed("", frozen(starmap(_entry_text, each(value))), " ", "")
+
+
+def _entry_text(lexeme: str, places: tuple[int, ...]) -> str:
+    shown = ",".join([f"{place >> 2}{WEIGHTS[place & 3] if place & 3 else ''}" for place in places])
+    return f"{quoted(lexeme)}:{shown}" if shown else quoted(lexeme)
 
 
 # ---------------------------------------------------------------- queries
@@ -164,37 +193,54 @@ Operand: TypeAlias = Callable[[str, int, bool], Query]
 """(word, weights, prefix) -> what stands for it."""
 
 
-def read_query(text: str, operand: Operand) -> Query | None:
-    """A query, its words put through `operand`. Raises: 42601."""
-    tokens: deque[tuple[str | None, ...]] = deque()
-    at = 0
+_END: Final = (None,) * 5
+TOKENS_MAX: Final = 100_000
+"""Of a query, whose tree is freed in one turn. In a row, a tenth of them is too deep."""
+
+
+def check_query_size(count: int) -> None:
+    """Raises: 54000 for too many words and operators."""
+    if count > TOKENS_MAX:
+        raise QueryError("tsquery is too large", "54000")
+
+
+def _query_tokens(text: str) -> list[tuple[str | None, ...]]:
+    """The groups of `_TOKEN`, the last token first. Raises: 42601, 54000."""
+    tokens: list[tuple[str | None, ...]] = []
+    at = size = 0
     while _WORD_AHEAD.match(text, at):
         breathe()
         found = _TOKEN.match(text, at)
         if found is None:
-            raise QueryError(f'syntax error in tsquery: "{text}"', "42601")
+            raise _syntax_error("tsquery", text)
+        size += sum(end - start for start, end in map(found.span, (2, 3, 4, 5)))
+        if size > VECTOR_BYTES_MAX:
+            raise QueryError(f'value is too big in tsquery: "{abridged(text)}"', "54000")
         tokens.append(found.groups())
+        check_query_size(len(tokens))
         at = found.end()
-    if not tokens:
+    return [_END, *reversed(tokens)]
+
+
+def read_query(text: str, operand: Operand) -> Query | None:
+    """A query, its words put through `operand`. Raises: 42601."""
+    tokens = _query_tokens(text)
+    if tokens[-1] is _END:
         return None
-    end: tuple[str | None, ...] = (None,) * 5
-    tokens.append(end)
 
     def unary() -> Query:
         breathe()
-        sign, distance, in_quotes, word, flags = tokens.popleft()
+        sign, _, in_quotes, word, flags = tokens.pop()
         if sign == "!":
             return Not(unary())
         if sign == "(":
             inner = binary(1)
-            if tokens.popleft()[0] != ")":
-                raise QueryError(f'syntax error in tsquery: "{text}"', "42601")
+            if tokens.pop()[0] != ")":
+                raise _syntax_error("tsquery", text)
             return inner
         given = word if in_quotes is None else in_quotes
         if given is None:
-            tokens.appendleft(end)
-            del distance
-            raise QueryError(f'no operand in tsquery: "{text}"', "42601")
+            raise QueryError(f'no operand in tsquery: "{abridged(text)}"', "42601")
         flags = flags or ""
         weights = sum(1 << WEIGHTS.index(flag) for flag in set(flags.upper()) - {"*"})
         return operand(_plain(given), weights, "*" in flags)
@@ -202,11 +248,11 @@ def read_query(text: str, operand: Operand) -> Query | None:
     def binary(lowest: int) -> Query:
         left = unary()
         while True:
-            sign, distance = tokens[0][:2]
+            sign, distance = tokens[-1][:2]
             op = "<>" if distance is not None else sign
             if op not in _PRIORITY or _PRIORITY[op] < lowest:
                 return left
-            tokens.popleft()
+            tokens.pop()
             right = binary(_PRIORITY[op] + 1)
             steps = 1 if distance == "-" else int(distance or 0)
             if steps > POSITION_MAX:
@@ -218,7 +264,7 @@ def read_query(text: str, operand: Operand) -> Query | None:
 
     tree = binary(1)
     if len(tokens) != 1:
-        raise QueryError(f'syntax error in tsquery: "{text}"', "42601")
+        raise _syntax_error("tsquery", text)
     return tree
 
 
@@ -226,6 +272,7 @@ def format_query(tree: Query | None, outer: int = 0, *, right_of_phrase: bool = 
     """The query as PostgreSQL writes it."""
     if tree is None:
         return ""
+    breathe()
     if isinstance(tree, Word):
         flags = "*" * tree.prefix + "".join(w for w in "ABCD" if tree.weights >> WEIGHTS.index(w) & 1)
         return f"{quoted(tree.lexeme)}:{flags}" if flags else quoted(tree.lexeme)
@@ -246,27 +293,31 @@ def parse_query(text: str) -> Query | None:
     return read_query(text, Word)
 
 
+def _normal_query(text: str) -> str:
+    """tsquery_in. A long text is not remembered: it may be all blanks."""
+    return format_query(parse_query(text) if len(text) <= copies.SMALL else read_query(text, Word))
+
+
 # ---------------------------------------------------------------- binary forms
 
 
 def _vector_receiver(settings: TypeSettings) -> Receive:
     read = text_receiver(settings)
 
-    def receive(data: bytes) -> TsVector:
+    def entries(data: bytes) -> Iterator[tuple[str, list[int]]]:
         try:
             (count,) = struct.unpack_from("!i", data)
-            at, found = 4, []
+            at = 4
             for _ in range(count):
                 end = data.index(b"\0", at)
                 (places,) = struct.unpack_from("!H", data, end + 1)
                 raw = struct.unpack_from(f"!{places}H", data, end + 3)
-                found.append((read(data[at:end]), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]))
+                yield read(copies.part(data, at, end)), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
                 at = end + 3 + 2 * places
         except (struct.error, ValueError):
             raise bad_binary() from None
-        return vector_of(found)
 
-    return receive
+    return lambda data: vector_of(entries(data))
 
 
 def _vector_sender(settings: TypeSettings) -> Send:
@@ -274,7 +325,7 @@ def _vector_sender(settings: TypeSettings) -> Send:
 
     def send(value: TsVector) -> bytes:
         parts = [struct.pack("!i", len(value))]
-        for lexeme, places in value:
+        for lexeme, places in each(value):
             raw = [(place & 3) << 14 | place >> 2 for place in places]
             parts.append(write(lexeme) + b"\0" + struct.pack(f"!H{len(raw)}H", len(raw), *raw))
         return b"".join(parts)
@@ -289,6 +340,7 @@ def _query_sender(settings: TypeSettings) -> Send:
     write = text_sender(settings)
 
     def items(tree: Query) -> list[bytes]:
+        breathe()
         if isinstance(tree, Word):
             return [struct.pack("!BBB", 1, tree.weights, tree.prefix) + write(tree.lexeme) + b"\0"]
         if isinstance(tree, Not):
@@ -308,13 +360,18 @@ def _query_receiver(settings: TypeSettings) -> Receive:
     read = text_receiver(settings)
 
     def receive(data: bytes) -> str:
-        at = 4
+        at, items = 4, 0
 
         def item() -> Query:
-            nonlocal at
+            nonlocal at, items
+            breathe()
+            items += 1
+            check_query_size(items)
             kind = data[at]
             if kind == 1:
                 end = data.index(b"\0", at + 3)
+                if end > 2 * VECTOR_BYTES_MAX:
+                    raise bad_binary("invalid tsquery: total operand length exceeded")
                 word = Word(read(data[at + 3 : end]), data[at + 1], bool(data[at + 2]))
                 at = end + 1
                 return word
@@ -339,16 +396,14 @@ def _query_receiver(settings: TypeSettings) -> Receive:
     return receive
 
 
-def _sort_key(value: TsVector) -> str:
-    """As keys have it (`shardforge.keys`)."""
-    return json.dumps(value, ensure_ascii=False)
-
-
 CODECS = (
     Codec(
-        oids.TSVECTOR, plain(parse_vector), plain(format_vector), _vector_receiver, _vector_sender, sort_key=_sort_key
+        oids.TSVECTOR,
+        plain(parse_vector),
+        plain(format_vector),
+        _vector_receiver,
+        _vector_sender,
+        sort_key=lexemes_text,
     ),
-    Codec(
-        oids.TSQUERY, plain(lambda text: format_query(parse_query(text))), plain(same), _query_receiver, _query_sender
-    ),
+    Codec(oids.TSQUERY, plain(_normal_query), plain(same), _query_receiver, _query_sender),
 )
