@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
+from contextlib import closing
 
 import pytest
 
 from shardforge.keys import prefix_end
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.txn import feed
 from tests.breaths import loops_without_breath
 from tests.inprocess import failure, run, running_node, session_of
+from tests.peers import until
 
 pytestmark = pytest.mark.interpreted  # a compiled module has no lines
 
@@ -49,9 +52,12 @@ async def filled(node, statements=""):
     await run(session, f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g")
     for statement in filter(None, statements.split("; ")):
         await run(session, statement)
-    while node.metrics()["commit_marks"]:  # noqa: ASYNC110 - another task's figure
-        await asyncio.sleep(0)
+    await settled(node)
     return session
+
+
+async def settled(node):
+    await until(lambda: not node.metrics()["commit_marks"])
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -60,6 +66,23 @@ async def test_no_loop_goes_over_all_rows(name):
     async with running_node() as node:
         session = await filled(node, before)
         assert await loops_without_breath(run(session, statement), ROWS) == []
+
+
+async def test_a_feed_takes_a_transaction_of_more_rows_than_it_remembers(monkeypatch):
+    monkeypatch.setattr(feed, "HINTS_MAX", 10)
+    async with running_node() as node:
+        session = await filled(node)
+        coordinator = node.instance.store.coordinator
+        table = next(iter(session.catalog.tables()))
+        spans = IndexSpace(table, table.indexes[0]).whole()
+        with closing(feed.NetChanges(coordinator, spans, None, coordinator.oracle.last)) as changes:
+            await run(session, "UPDATE t SET k = 1")
+            await run(session, "DELETE FROM t WHERE id = 1")
+            await settled(node)
+            now = coordinator.oracle.last
+            assert await loops_without_breath(changes.up_to(now), ROWS) == []
+            found = await changes.up_to(now)
+        assert (len(found.keys), len(found.old), len(found.new)) == (ROWS, ROWS, ROWS - 1)
 
 
 async def test_a_loop_without_a_breath_is_found():

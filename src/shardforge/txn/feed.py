@@ -15,14 +15,18 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, MutableMapping, Sequence
 from typing import NamedTuple
 
+from shardforge.chunks import Pile
+from shardforge.hashtables import roomy
 from shardforge.ids import Timestamp
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Outline
+from shardforge.turns import each, in_turns, parts
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import moved, read_settled
@@ -156,8 +160,8 @@ class Feed:
     async def _scan(self, until: Timestamp) -> tuple[list[Place], Timestamp]:
         """The first places after where the feed stands, by looking at all versions of the spans."""
         self.scans += 1
-        found: list[Place] = []
-        looked = 0
+        found: dict[Timestamp, list[bytes]] = defaultdict(Pile)
+        looked = count = 0
         for start, end in self._spans:
             async for key, timestamp in self._versions(start, end, until):
                 looked += 1
@@ -165,10 +169,11 @@ class Feed:
                     await asyncio.sleep(0)
                 if timestamp > until or not (self._owns is None or self._owns(key)):
                     continue
-                found.append((timestamp, key))
-                if len(found) > 2 * self._hints_max:
-                    found, until = _first(found, self._hints_max)
-        return sorted(place for place in found if place[0] <= until), until
+                found[timestamp].append(key)
+                count += 1
+                if count > 2 * self._hints_max and len(found) > 1:  # a transaction is never cut
+                    count, until = _keep_first(found, count, self._hints_max)
+        return await in_turns(_in_order, found), until
 
     async def _versions(self, start: bytes, end: bytes, until: Timestamp) -> AsyncIterator[tuple[bytes, Timestamp]]:
         """(key, timestamp) of versions after where the feed stands, each once, by whichever nodes lead the shards."""
@@ -231,13 +236,18 @@ def _set(waiter: asyncio.Future[bool], committed: bool) -> None:
         waiter.set_result(committed)
 
 
-def _first(found: Sequence[Place], count: int) -> tuple[list[Place], Timestamp]:
-    """About the first `count` places, whole transactions, and up to which timestamp these are all."""
-    ordered = sorted(found)
-    until = Timestamp(ordered[count][0] - 1)
-    if until < ordered[0][0]:
-        until = ordered[0][0]
-    return [place for place in ordered if place[0] <= until], until
+def _keep_first(found: dict[Timestamp, list[bytes]], count: int, count_max: int) -> tuple[int, Timestamp]:
+    """Drop the last of several transactions with `count` keys: how many keys are left, and up to when they are all."""
+    for timestamp in sorted(found)[:0:-1]:
+        count -= len(found.pop(timestamp))
+        if count <= count_max:
+            break
+    return count, Timestamp(timestamp - 1)
+
+
+def _in_order(found: Mapping[Timestamp, Sequence[bytes]]) -> list[Place]:
+    """The keys of each transaction are in order already."""
+    return Pile((timestamp, key) for timestamp in each(sorted(found)) for key in each(found[timestamp]))
 
 
 async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
@@ -284,7 +294,7 @@ class NetChanges:
         self.since = since
         self._coordinator = coordinator
         self._feed = Feed(coordinator, spans, owns, since)
-        self._keys: set[bytes] = set()
+        self._keys: MutableMapping[bytes, None] = {}
         """Written between `since` and where the feed stands."""
         coordinator.snapshots.pin(since)
 
@@ -302,9 +312,13 @@ class NetChanges:
                 await feed.wait(COALESCE_SECONDS)  # a commit draws its timestamp at this moment
                 continue
             places, reached = await feed._places(resolved)
-            self._keys.update(key for _, key in places)
+            try:
+                await in_turns(self._note, places)
+            except BaseException:
+                feed.doubt(reached)  # the feed has handed them out, and has to find them again
+                raise
             feed._advance(reached)
-        found = Net(list(self._keys), [], [])
+        found = Net(await in_turns(Pile, each(self._keys)), Pile(), Pile())
         for number, key in enumerate(found.keys):
             if not number % KEYS_A_TURN:
                 await asyncio.sleep(0)
@@ -314,9 +328,14 @@ class NetChanges:
                 found.new.extend(() if after is None else (after,))
         return found
 
+    def _note(self, places: Sequence[Place]) -> None:
+        for some in parts(places):
+            self._keys.update((key, None) for _, key in some)
+            self._keys = roomy(self._keys)
+
     def taken(self) -> None:
         """The last answer is in the state now: `since` is where it ends."""
         snapshots = self._coordinator.snapshots
         snapshots.pin(self._feed.position)
         snapshots.unpin(self.since)
-        self.since, self._keys = self._feed.position, set()
+        self.since, self._keys = self._feed.position, {}
