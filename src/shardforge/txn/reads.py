@@ -25,7 +25,7 @@ from shardforge.txn.remote_filter import RemoteFilter
 
 CHUNK_MIN = 64
 CHUNK_MAX = 1024
-INTENTS_MAX = 4096
+INTENTS_MAX = 1024
 """A scan looks at so many intents together."""
 INTENTS_A_PAGE = 2000
 ROWS_BEFORE_YIELD = 1024
@@ -235,14 +235,12 @@ async def _add_intents(
     *,
     reverse: bool,
 ) -> tuple[bytes, bytes]:
-    """Add the intents of some transactions to `found`, up to so many; the bounds of the part where these are all."""
-    left = INTENTS_MAX
+    """Add the intents of some transactions to `found`; the bounds of the part where these are all."""
+    left = INTENTS_MAX  # those of other transactions count too: they take as long to read
     async with aclosing(intents_in(participant, low, high, reverse=reverse)) as intents:
         async for key, intent in intents:
-            of_one = found.get(intent.txn)
-            if of_one is None:
-                continue
-            of_one[key] = intent.value
+            if intent.txn in found:
+                found[intent.txn][key] = intent.value
             left -= 1
             if not left:
                 return (key, high) if reverse else (low, key + b"\x00")

@@ -300,9 +300,9 @@ class Transaction:
         if len(keys) >= _MANY:
             await self._coordinator.fetch(keys)
         if policy is WaitPolicy.PROPOSE:
-            result += [await lock_proposed(self, key, strength) for key in keys]
+            result += [await lock_proposed(self, key, strength) for key in each(keys)]
             return
-        for key in keys:
+        for key in each(keys):
             locked = self._lock_now(key, strength)
             if locked is None:
                 locked = await self._lock_in_turn(key, strength, policy)
