@@ -5,7 +5,7 @@ Source: PostgreSQL 15, section 9.19.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
@@ -74,12 +74,12 @@ def string_to_array_null(text: str | None, separator: str | None, null: str | No
 
 
 @implements("text_to_table")
-def string_to_table(text: str | None, separator: str | None) -> list[str | None]:
+def string_to_table(text: str | None, separator: str | None) -> Sequence[str | None]:
     """Text cut at each separator, as rows."""
     return string_to_table_null(text, separator, None)
 
 
 @implements("text_to_table_null")
-def string_to_table_null(text: str | None, separator: str | None, null: str | None) -> list[str | None]:
+def string_to_table_null(text: str | None, separator: str | None, null: str | None) -> Sequence[str | None]:
     """Text cut at each separator, as rows, with a text that means NULL."""
-    return list(_split(text or "", separator, null))
+    return frozen(_split(text or "", separator, null))

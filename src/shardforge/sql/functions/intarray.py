@@ -10,7 +10,7 @@ from itertools import chain, groupby
 from typing import Any
 
 from shardforge.chunks import frozen, in_a_row
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, abridged
 from shardforge.hashtables import key_set
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.query_int import query_tree
@@ -73,10 +73,10 @@ implements("intarray_push_array")(lambda one, other: Array(in_a_row(_items(one),
 @implements("sort")
 def sort(array: Array, direction: str = "asc") -> Array:
     """The array in order, in the shape that it has. Raises: 22023."""
-    items = _items(array)
-    if len(items) > 1 and direction.lower() not in ("asc", "desc"):
+    items, direction = _items(array), abridged(direction).lower()
+    if len(items) > 1 and direction not in ("asc", "desc"):
         raise QueryError('second parameter must be "ASC" or "DESC"', "22023")
-    return Array(_sorted(items, descending=direction.lower() == "desc"), array.dims, array.lower)
+    return Array(_sorted(items, descending=direction == "desc"), array.dims, array.lower)
 
 
 implements("sort_asc")(lambda array: sort(array, "asc"))

@@ -170,7 +170,7 @@ def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
 @implements("pg_isolation_test_session_is_blocked", context=True)
 def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others: Array) -> bool:
     """Whether a session waits for one of others."""
-    return not set(others.elements).isdisjoint(context.session.instance.blocking_pids(pid))
+    return not set(context.session.instance.blocking_pids(pid)).isdisjoint(others.elements)
 
 
 @implements("pg_postmaster_start_time", "pg_conf_load_time", context=True)

@@ -314,6 +314,10 @@ def parameter(name: str) -> Parameter:
     return found
 
 
+VALUE_MAX = 1 << 18
+"""A value is read in one turn. This is a search path of 4,000 schemas with the longest names."""
+
+
 def normalized(name: str, value: str, current: str | None = None) -> str:
     """`value` as it is kept for parameter `name`; 22023 when it cannot be, 55P02 when it is read only.
 
@@ -322,6 +326,8 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     found = parameter(name)
     if found.read_only:
         raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
+    if len(value) > VALUE_MAX and found.normalize is not _any:
+        raise QueryError(f'value for parameter "{found.name}" is too long: it may have {VALUE_MAX} characters', "22023")
     try:
         if found.name == "DateStyle" and current is not None:
             return date_style(value, current)
