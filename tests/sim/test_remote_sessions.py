@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 from unittest.mock import patch
@@ -65,12 +65,25 @@ def test_clients_learn_what_became_of_commits_whose_leader_was_lost() -> None:
 @contextmanager
 def _crashes_amid_commits() -> Iterator[None]:
     """Crashes are those of the leading node, a moment after another node has asked it to commit."""
+    with _crashes_after(RemoteTransaction, "commit", COMMIT, lambda transaction: transaction.changes):
+        yield
+
+
+@contextmanager
+def _crashes_amid_permits(permit: Any) -> Iterator[None]:
+    """The same, where the leading node has run the statements and commits by itself."""
+    with _crashes_after(Asides, "permit", permit, lambda asides: not asides._service.busy):
+        yield
+
+
+@contextmanager
+def _crashes_after(owner: type, name: str, method: Any, counts: Callable[[Any], bool]) -> Iterator[None]:
     asked: list[asyncio.Future[None]] = []
 
-    async def commit(transaction: RemoteTransaction) -> None:
-        if asked and transaction.changes:
+    async def watched(itself: Any, *args: Any) -> None:
+        if asked and counts(itself):
             asked.pop().set_result(None)
-        await COMMIT(transaction)
+        await method(itself, *args)
 
     async def crash(faults: Faults, _node: SimNode, seconds: float) -> None:
         await asyncio.sleep(3)  # a node that has just started cannot tell that a commit has not happened
@@ -80,8 +93,14 @@ def _crashes_amid_commits() -> Iterator[None]:
         for node in [node for node in faults._nodes if node.serves]:
             await faults.crash(node, seconds)
 
-    with patch.object(RemoteTransaction, "commit", commit), patch.dict(KINDS, {"crash": crash}):
+    with patch.object(owner, name, watched), patch.dict(KINDS, {"crash": crash}):
         yield
+
+
+def test_a_commit_with_a_permit_happens_once() -> None:
+    with _crashes_amid_permits(Asides.permit):
+        for seed in range(2):
+            assert not simulate(seed, minutes=MINUTES, workload="tickets", faults=("crash",), anywhere=True).violations
 
 
 def test_transactions_go_on_at_the_next_leader() -> None:
@@ -196,7 +215,7 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
     ),
     "a replay that is not compared": (1, "tickets", ("crash",), patch.object(Journal, "_compared", _whatever_comes)),
     "parents that their children do not lock": (0, "families", (), patch.object(RemoteTransaction, "lock", _unshared)),
-    "commits without a permit": (55, "tickets", ("crash",), patch.object(Asides, "permit", _nothing)),
+    "commits without a permit": (0, "tickets", ("crash",), _crashes_amid_permits(_nothing)),
 }
 """By name: the first seed to try, workload, faults, and what is broken."""
 
