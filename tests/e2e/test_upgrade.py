@@ -1,0 +1,64 @@
+"""A cluster of the released version is upgraded node by node, and takes every kind of write meanwhile."""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.e2e.clusters import ClusterProcesses
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+RELEASE = "d327bbb"
+ROWS = 12_000
+LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(50_000))
+"""More than one entry of the log takes."""
+
+
+@pytest.fixture
+def released(tmp_path: Path) -> Path:
+    """The source of the release."""
+    archive = subprocess.run(
+        ["git", "archive", RELEASE, "src"], cwd=Path(__file__).parents[2], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip("this is no clone with the whole history")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    return tmp_path / "src"
+
+
+def write(connection: psycopg.Connection, stage: int) -> None:
+    connection.execute(f"CREATE TABLE t{stage} (id int PRIMARY KEY, s text, a int[])")
+    with connection.cursor().copy(f"COPY t{stage} (id, s) FROM STDIN") as copy:
+        copy.write("".join(f"{number}\trow {number}\n" for number in range(1, ROWS)))
+    connection.execute(f"CREATE INDEX ON t{stage} (length(s))")
+    connection.execute(f"INSERT INTO t{stage} VALUES (0, %s, %s::int[])", (LARGE, [None, *range(ROWS)]))
+
+
+def check(connection: psycopg.Connection, stage: int) -> None:
+    assert connection.execute(f"SELECT count(*) FROM t{stage} WHERE length(s) > 0").fetchone() == (ROWS,)
+    assert connection.execute(f"SELECT s, a FROM t{stage} WHERE id = 0").fetchone() == (LARGE, [None, *range(ROWS)])
+
+
+def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path) -> None:
+    cluster = ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)})
+    try:
+        cluster.grow(3)
+        for stage in range(4):
+            if stage:
+                node = cluster.nodes[stage]
+                assert node.stop() == 0
+                node.settings = {name: value for name, value in node.settings.items() if name != "PYTHONPATH"}
+                node.start()
+                cluster.settle()
+            with cluster.connect() as connection:
+                write(connection, stage)
+                for earlier in range(stage + 1):
+                    check(connection, earlier)
+        cluster.verify()
+    finally:
+        cluster.kill()
