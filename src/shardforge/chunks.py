@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
 from heapq import merge
 from itertools import chain, islice, repeat
+from operator import length_hint
 from typing import Any, Final, TypeVar, overload
 
 from shardforge.turns import breathe, bury, each, hide
@@ -110,6 +111,11 @@ class Pile(list[T]):
     """A list that may get very long. However its use ends, its items are freed little by little."""
 
     __slots__ = ()
+
+    def __init__(self, items: Iterable[T] = ()) -> None:
+        if length_hint(items) > SHORT:  # a copy is full before the garbage collector has first seen it
+            hide(self)
+        self.extend(items)
 
     def __del__(self) -> None:
         bury(self)

@@ -31,7 +31,7 @@ DOORS = {
     "obstore": {"backup/place.py"},
     "cryptography": {"backup/blocks.py", "sql/functions/pgcrypto.py"},
     "bcrypt": {"sql/functions/pgcrypto.py"},
-    "pysequoia": {"sql/functions/pgp.py"},
+    "pysequoia": {"sequoia.py"},
     "duckdb": {"sql/columns/copy.py", "sql/columns/overlays.py", "sql/columns/queries.py", "sql/columns/table_copy.py"},
     "numpy": {
         "sql/bulk/encoding.py",

@@ -211,15 +211,17 @@ class ClockPacer(turns.Pacer):
 
     def bury(self, rows: list[Any], weight: int) -> None:
         """See `turns.bury`."""
-        if len(rows) * weight > BURIED_AT_ONCE and get_ident() == self._loop_thread:
-            self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight or 1))
+        if len(rows) * weight <= BURIED_AT_ONCE or get_ident() != self._loop_thread:
+            return
+        if self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight or 1)):
+            turns.hide(rows)  # one that buries itself as it goes is young again to the garbage collector
 
     def bury_tree(self, tree: Any) -> None:
         """See `turns.bury_tree`."""
         if get_ident() == self._loop_thread and (self._trees or self._bury(_freed_trees(self._trees))):
             self._trees.append(tree)
             if isinstance(tree, list):
-                turns.hide(tree)  # one that buries itself as it goes is young again to the garbage collector
+                turns.hide(tree)
 
     def _bury(self, freed: Iterator[None]) -> bool:
         try:
@@ -250,7 +252,6 @@ class ClockPacer(turns.Pacer):
 
 
 def _freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
-    turns.hide(rows)  # one that is buried by its own finalizer is young again
     while rows:
         del rows[-at_once:]
         yield

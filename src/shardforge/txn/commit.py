@@ -26,6 +26,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from shardforge.chunks import Pile, in_order
@@ -234,6 +235,7 @@ class CommitProcess:
             if participant not in parts:
                 parts[participant] = _Part(participant)
                 self._parts.append(parts[participant])
+            parts[participant].streamed, parts[participant].loaded = Pile(), Pile()
         values = self._transaction.writes.values
         left = iter(streamed.keys)
         while portion := list(islice(left, STEP)):
@@ -565,11 +567,13 @@ class CommitProcess:
 
 
 def _keys_of(writes: Sequence[KeyValue]) -> list[bytes]:
-    return Pile([key for key, _ in each(writes)])
+    return Pile(map(itemgetter(0), each(writes)))
 
 
 def _sorted(written: list[bytes], streamed: list[bytes]) -> list[bytes]:
-    return Pile(in_order(written + streamed))
+    keys = Pile(each(streamed))
+    keys += each(written)
+    return Pile(in_order(keys))
 
 
 def _ignore(_: Outcome) -> None:

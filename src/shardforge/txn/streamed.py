@@ -20,11 +20,12 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from shardforge.chunks import Pile
 from shardforge.errors import serialization_failure
 from shardforge.ids import META_SHARD, Timestamp, TxnId
 from shardforge.shard.command import KeyValue, Outcome, Prepare
 from shardforge.shard.weights import chunks
-from shardforge.turns import parts
+from shardforge.turns import bury_tree, each, parts
 from shardforge.txn.loaded import Source
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intent_on
@@ -60,6 +61,10 @@ class Streamed:
         """The shards that hold intents, and the term in which each is led."""
         self._under_way: set[asyncio.Future[Outcome]] = set()
 
+    def __del__(self) -> None:
+        bury_tree(self.keys)
+        bury_tree(self.loaded)
+
     async def add(self, coordinator: Coordinator, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
         """Make the writes intents. Raises: ConsensusError 57P03; TransactionError 40001 where that is refused."""
         if coordinator.fences.up:
@@ -67,7 +72,7 @@ class Streamed:
         shards = by_shard(coordinator, writes)
         self._enter(shards, transaction)
         for participant, found in shards.items():
-            await unresolved_gone(participant, [key for key, _ in found])
+            await unresolved_gone(participant, [key for key, _ in each(found)])
             term = self.terms[participant]
             for piece in chunks(found):
                 command = Prepare(transaction.id, Timestamp(0), transaction.floor, term, self.anchor, piece)
@@ -179,12 +184,8 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
     Raises as `Streamed.add`: the transaction is to be rolled back then.
     """
     router = coordinator.router
-    writes = [
-        write
-        for part in parts(list(transaction.writes.values.items()))
-        for write in part
-        if router.shard_of(write[0]).replica.id != META_SHARD
-    ]
+    written = each(transaction.writes.values.items())
+    writes = Pile(write for write in written if router.shard_of(write[0]).replica.id != META_SHARD)
     if not writes:
         return
     streamed = transaction.streamed
@@ -203,4 +204,4 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
     for part in parts(writes):
         known.update((key, value is not None) for key, value in part)
     await streamed.add(coordinator, transaction, writes)
-    transaction.writes.became_intents([key for key, _ in writes], new)
+    transaction.writes.became_intents([key for key, _ in each(writes)], new)

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
-from shardforge.chunks import frozen
+from shardforge.chunks import Pile
 from shardforge.sql.execute.context import Account, size_of
 from shardforge.sql.execute.spill import Piece, SpillFile
-from shardforge.turns import breathe, bury
+from shardforge.turns import breathe, bury, each
 
 BLOCK_ROWS: Final = 1024
 BLOCK_BYTES: Final = 256 * 1024
@@ -145,7 +145,9 @@ class KeptRows:
         """The rows by their numbers."""
         if self.file is not None:
             return _Numbered(self.file)
-        return self._batches[0] if len(self._batches) == 1 else frozen(chain.from_iterable(self._batches))
+        if len(self._batches) == 1:
+            return self._batches[0]
+        return Pile(chain.from_iterable(each(self._batches)))
 
 
 class _Numbered(Sequence[Any]):

@@ -19,9 +19,8 @@ from typing import Final
 
 import regex
 
-from shardforge import copies
+from shardforge import copies, sequoia
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.functions import sequoia
 from shardforge.sql.functions.encoding import decode_base64, digested, encode_base64
 from shardforge.sql.functions.matching import SECONDS_MAX
 from shardforge.sql.functions.pgcrypto import as_bytes, feedback

@@ -19,13 +19,12 @@ from functools import lru_cache, partial
 import re2
 
 from shardforge import copies
-from shardforge.chunks import Pile
+from shardforge.chunks import Pile, in_order
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.letters import CLASSES, character_set
 from shardforge.sql.functions.matching import Found, Matcher, Subject, compiled, escaped, for_re2, matcher
 from shardforge.sql.functions.regex_options import Flags, without_comments
 from shardforge.sql.functions.submatches import LONGER, SHORTER, Branches, Dissection, Part, tree_of
-from shardforge.sql.types.values import in_order
 from shardforge.turns import ROWS, breathe, each
 
 REPEAT_MAX = 255

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from shardforge import copies
-from shardforge.chunks import frozen
+from shardforge.chunks import frozen, in_order
 from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.json_texts import json_string
@@ -31,7 +31,7 @@ from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.jsonpath import format_path, parse_path
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.long_trees import MANY, LongList, json_key_order, like, object_of
-from shardforge.sql.types.values import Jsonb, JsonTree, in_order, members_of
+from shardforge.sql.types.values import Jsonb, JsonTree, members_of
 from shardforge.turns import ROWS, breathe, each
 
 _MAX_INTEGER_DIGITS = 131_072

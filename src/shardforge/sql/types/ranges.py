@@ -16,14 +16,14 @@ from functools import cache
 from typing import Any, Final, TypeAlias
 
 from shardforge import copies
-from shardforge.chunks import CHUNK, frozen
+from shardforge.chunks import CHUNK, frozen, in_order
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime_calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
 from shardforge.sql.types.long_trees import MANY, LongList, list_of
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern
-from shardforge.sql.types.values import Multirange, Range, in_order
+from shardforge.sql.types.values import Multirange, Range
 from shardforge.storedtypes import range_of, subtype_of
 from shardforge.turns import breathe, each
 

@@ -15,7 +15,7 @@ from itertools import chain, starmap
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge import copies
-from shardforge.chunks import frozen
+from shardforge.chunks import frozen, in_order
 from shardforge.errors import QueryError, abridged
 from shardforge.hashtables import roomy
 from shardforge.json_texts import lexemes_text
@@ -24,7 +24,6 @@ from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_bi
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import TokenPattern, group_of
-from shardforge.sql.types.values import in_order
 from shardforge.turns import ROWS, breathe, each
 
 TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]

@@ -10,22 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from functools import partial, total_ordering
-from heapq import merge
-from itertools import chain, islice
+from itertools import chain
 from json import JSONDecoder
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.chunks import frozen
 from shardforge.hashtables import key_set
 from shardforge.sql.types.json_windows import decoded
-from shardforge.sql.types.long_trees import LongList, is_long, object_of
+from shardforge.sql.types.long_trees import is_long, object_of
 from shardforge.storage import valuecodec
 from shardforge.turns import ROWS, each
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
-
-_RUN: Final = 4096
-"""So many items are sorted at once."""
 
 
 class Interval(NamedTuple):
@@ -66,17 +62,6 @@ class Record(tuple[Any, ...]):
 def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> Collection[Any]:
     """Values as a set in which those are equal that are equal in SQL."""
     return key_set(values if key is None else (None if value is None else key(value) for value in values))
-
-
-def in_order(items: Collection[Any], key: Callable[[Any], Any] | None, descending: bool = False) -> Iterable[Any]:
-    """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
-    if len(items) <= _RUN:
-        return sorted(items, key=key, reverse=descending)
-    left = iter(items)
-    runs = []
-    while run := sorted(islice(left, _RUN), key=key, reverse=descending):
-        runs.append(LongList(run))
-    return merge(*runs, key=key, reverse=descending)
 
 
 class Array:

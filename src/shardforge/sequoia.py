@@ -22,7 +22,7 @@ AT_ONCE: Final = 4096
 ENCRYPT: Final = b"encrypt"
 WITH_KEY: Final = b"decrypt with a key"
 WITH_PASSWORD: Final = b"decrypt with a password"
-_COMMAND: Final = "from shardforge.sql.functions.sequoia import serve; serve()"
+_COMMAND: Final = "from shardforge.sequoia import serve; serve()"
 _idle: Final[list[subprocess.Popen[bytes]]] = []
 
 
