@@ -215,9 +215,19 @@ def _json(value: Hstore, text_of: Callable[[str | None], str]) -> str:
     return copies.enclosed("{", frozen(f"{quote(key)}: {text_of(item)}" for key, item in each(value)), ", ", "}")
 
 
-implements("hstore_to_json")(lambda value: _json(value, _json_text))
+@implements("hstore_to_json")
+def as_json(value: Hstore) -> str:
+    """An object of texts."""
+    return _json(value, _json_text)
+
+
+@implements("hstore_to_jsonb")
+def as_jsonb(value: Hstore) -> Jsonb:
+    """The same."""
+    return Jsonb(object_of(list_of(value)))
+
+
 implements("hstore_to_json_loose")(lambda value: _json(value, _loose_text))
-implements("hstore_to_jsonb")(lambda value: Jsonb(object_of(list_of(value))))
 implements("hstore_to_jsonb_loose")(
     lambda value: Jsonb(object_of(list_of((key, _loose(item)) for key, item in each(value))))
 )

@@ -15,6 +15,7 @@ from typing import Any
 from shardforge import copies
 from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.sql.functions import hstore
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
@@ -69,6 +70,8 @@ def json_writer(oid: int) -> Writer:
         return lambda _settings, value: str(value)
     if oid == oids.JSONB:
         return lambda _settings, value: format_jsonb(value)
+    if oid == oids.HSTORE:  # as its cast has it
+        return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
         return _write_record
     if types.is_array(oid):
@@ -136,6 +139,8 @@ def jsonb_builder(oid: int) -> Builder:
         return lambda _settings, value: parse_tree(value)
     if oid == oids.JSONB:
         return lambda _settings, value: _tree(value)
+    if oid == oids.HSTORE:
+        return lambda _settings, value: hstore.as_jsonb(value).value
     if _is_record(oid):
         return _build_record
     if types.is_array(oid):
