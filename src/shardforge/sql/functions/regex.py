@@ -99,8 +99,6 @@ _QUANTIFIER = re.compile(r"(?:([*+?])|\{([0-9]+)(?:(,)([0-9]*))?\})(\?)?")
 _REPETITION = re.compile(r"\{[0-9]")
 PARTS_MAX = 43_000
 """PostgreSQL finds an expression with more characters in a row too complex."""
-SOURCE_MAX = 500_000
-"""And one with more in all: each is a state of its automaton."""
 
 
 class _Parser:
@@ -553,8 +551,6 @@ def compile_regex(source: str, options: str = "") -> Regex:
     """The expression under options (i, n, s ...; not g); cached."""
     flags = Flags()
     flags.apply(options)
-    if len(source) > SOURCE_MAX:
-        raise invalid("regular expression is too complex")
     body = source
     if body.startswith("***="):
         body, flags.quote = body[4:], True

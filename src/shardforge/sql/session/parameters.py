@@ -326,7 +326,7 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     found = parameter(name)
     if found.read_only:
         raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
-    if len(value) > VALUE_MAX and found.normalize is not _any:
+    if len(value) > VALUE_MAX and (found.normalize is not _any or found.name == "search_path"):
         raise QueryError(f'value for parameter "{found.name}" is too long: it may have {VALUE_MAX} characters', "22023")
     try:
         if found.name == "DateStyle" and current is not None:
