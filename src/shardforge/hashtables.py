@@ -84,7 +84,8 @@ def distinct(keys: Collection[K]) -> list[K]:
     """`list(dict.fromkeys(keys))`."""
     if len(keys) <= ROWS:
         return list(dict.fromkeys(keys))
-    seen, found = table_for(len(keys)), Pile[K]()
+    seen = table_for(len(keys))
+    found: list[K] = Pile()
     for key in each(keys):
         if key not in seen:
             seen[key] = None

@@ -107,7 +107,8 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     target = Target(ChangePlanner(ddl.catalog).of_table(table))
     writer, numbers = target.writer, ddl.store.sequences
     identities = Pile(writer.encode((*row, 0)) for row in each(rows))
-    wanted, gone = table_for(len(rows)), Pile[Changed]()
+    wanted = table_for(len(rows))
+    gone: list[Changed] = Pile()
     for identity in each(identities):
         wanted[identity] = wanted.get(identity, 0) + 1
     async for chunk in scan_rows(ddl, table):
@@ -122,7 +123,7 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
         await target.taken([change.key for change in portion], run)
         await target.delete(portion, run)
         await run.changed(len(portion))
-    missing_rows = Pile[tuple[object, ...]]()
+    missing_rows: list[tuple[object, ...]] = Pile()
     for identity in each(identities):
         if wanted[identity]:
             wanted[identity] -= 1

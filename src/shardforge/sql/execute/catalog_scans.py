@@ -108,7 +108,7 @@ class VirtualScan(Operator):
     async def _made(self, context: VirtualContext) -> list[tuple[Any, ...]]:
         pick, suffix = self._pick, (self._table.id,)
         while True:
-            made = Pile[tuple[Any, ...]]()
+            made: list[tuple[Any, ...]] = Pile()
             try:
                 for row in self._table.rows(context):
                     made.append(tuple(pick((*row, *suffix))))

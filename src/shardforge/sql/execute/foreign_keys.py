@@ -108,7 +108,7 @@ class _Reference:
         touched, deferred = not attnums.isdisjoint(self.columns), run.exec.deferral.deferred(self.key)
         if not touched and not deferred:
             return
-        rows = Pile[tuple[bytes, Row]]()
+        rows: list[tuple[bytes, Row]] = Pile()
         for change in each(changes):
             assert change.old is not None, "an update has both rows"
             assert change.new is not None, "an update has both rows"
@@ -150,7 +150,7 @@ class _Reference:
 
     async def _check_late(self, wanted: Wanted, run: Run) -> None:
         """At commit: rows that have gone or changed since no longer matter."""
-        still = Pile[Values]()
+        still: list[Values] = Pile()
         for values, keys in each(wanted.items()):
             for some in parts(keys):
                 stored = [data for data in await run.transaction.get_many(some) if data is not None]
@@ -160,7 +160,7 @@ class _Reference:
         await self._check(still, run)
 
     async def _check(self, wanted: list[Values], run: Run) -> None:
-        keys = Pile[bytes]()
+        keys: list[bytes] = Pile()
         for values in each(wanted):
             key = self._keys.of(self._to_target(values))
             if key is None:
@@ -300,7 +300,7 @@ class _Incoming:
             replacements[self._identity(item.values)] = replacement
         generated = {attnum for attnum, _ in child.change.generated}
         assigned = frozenset(self.key.columns) | generated
-        changes = Pile[Changed]()
+        changes: list[Changed] = Pile()
         for identity, (key, row) in each(referring):
             values = list(row)
             new_values: Sequence[Any] | None = replacements[identity] if action == "c" else None
@@ -335,7 +335,7 @@ class _Incoming:
             if not any(lock.changed for lock in each(held)):
                 break
             transaction.begin_statement()
-        found = Pile[tuple[Any, tuple[bytes, Row]]]()
+        found: list[tuple[Any, tuple[bytes, Row]]] = Pile()
         for lock in each(held):
             if lock.value is None:
                 continue
@@ -364,7 +364,7 @@ class _Incoming:
         """Keys of rows that refer to a lost key, by the index on the referring columns or by reading all."""
         child = self.child.writer
         if self._index is None:
-            keys = Pile[bytes]()
+            keys: list[bytes] = Pile()
             owns = child.primary.owner()
             spans = child.primary.whole()
             async with aclosing(successive_spans(run, spans, reverse=False, goal=None)) as chunks:
@@ -381,7 +381,7 @@ class _Incoming:
         leading = [order[part.column_id] for part in columns]
         kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
         is_loose = any(kept)
-        found = Pile[bytes]()
+        found: list[bytes] = Pile()
         for item in each(lost):
             sought = self._types.sought(item.values)
             if sought is None:

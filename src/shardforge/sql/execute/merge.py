@@ -49,7 +49,7 @@ class Merge(Change):
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""
-        keys = Pile[bytes]()
+        keys: list[bytes] = Pile()
         for batch in await rows_of(run, self._merged.name):
             keys += [row[self._key] for row in batch if row[self._which] in self._changing]
             await run.changed(len(batch))

@@ -29,7 +29,7 @@ class MergeSort:
     def __init__(
         self, sort: Callable[[list[Any]], None], key: Callable[[Any], Any], file: Callable[[], SpillFile]
     ) -> None:
-        self.rows = Pile[Any]()
+        self.rows: list[Any] = Pile()
         """Those in memory."""
         self._sort = sort
         self._key = key

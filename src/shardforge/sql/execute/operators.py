@@ -62,7 +62,7 @@ class Operator(ABC):
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Every row, kept on an account (the statement's, when none is given)."""
         account = account or run.account
-        rows = Pile[Row]()
+        rows: list[Row] = Pile()
         async with aclosing(self.batches(run)) as batches:
             async for batch in batches:
                 account.hold(batch)

@@ -40,7 +40,7 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> list[int]:
             place = bisect_left(limits, value)
             equal = place < len(limits) and limits[place] == value
             divided[2 * place + equal].append(at)
-    order = Pile[int]()
+    order: list[int] = Pile()
     for number in range(len(divided))[:: -1 if descending else 1]:
         portion, divided[number] = divided[number], []
         if number % 2 == 0:

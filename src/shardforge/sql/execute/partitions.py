@@ -199,11 +199,12 @@ class PartitionedTarget(Target):
         self, changes: Sequence[Changed], attnums: frozenset[int], run: Run, assigned: frozenset[int] | None = None
     ) -> None:
         """See `Target`."""
-        moved = Pile[Changed]()
+        moved: list[Changed] = Pile()
         kept = table_for(len(changes))
         """Rows that a trigger does not let leave their partition."""
         for partition, own in self._sorted(changes, run).items():
-            staying, leaving = Pile[Changed](), Pile[Changed]()
+            staying: list[Changed] = Pile()
+            leaving: list[Changed] = Pile()
             for change in each(own):
                 assert change.new is not None, "an update has a new row"
                 old, stays = partition.down(change.old or ()), self.of_row(change.new, run) is partition

@@ -76,7 +76,8 @@ def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row],
 
     def sort(rows: list[Row], ctx: Any) -> None:
         for function, transform, descending, nulls_first in reversed(passes):
-            by, has_null = Pile[Any](), False
+            by: list[Any] = Pile()
+            has_null = False
             for part in parts(rows):
                 found = [function(row, ctx) for row in part]
                 has_null = has_null or None in found

@@ -171,10 +171,11 @@ class Target:
 
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Rows whose key or index entries may change: everything old goes before anything new comes."""
-        removed = Pile[tuple[bytes, bool]]()
-        added = Pile[tuple[Entry, bytes, Row]]()
-        new_keys, in_place = Pile[tuple[bytes, Row]](), Pile[tuple[bytes, Row]]()
-        renamed = Pile[bytes]()
+        removed: list[tuple[bytes, bool]] = Pile()
+        added: list[tuple[Entry, bytes, Row]] = Pile()
+        new_keys: list[tuple[bytes, Row]] = Pile()
+        in_place: list[tuple[bytes, Row]] = Pile()
+        renamed: list[bytes] = Pile()
         for portion in portions(changes):
             for key, old, new in portion:
                 assert old is not None, "an update has both rows"
@@ -243,7 +244,8 @@ class Target:
         """Remove locked rows. A change with a new row: that goes to another partition, and foreign keys follow it."""
         writer = self.writer
         run.exec.usage.of(self.table.id).deleted += len(changes)
-        unique, plain = Pile[bytes](), Pile[bytes]()
+        unique: list[bytes] = Pile()
+        plain: list[bytes] = Pile()
         if writer.indexes:
             for portion in portions(changes):
                 for change in portion:
@@ -288,9 +290,10 @@ class Target:
         """The rows to delete: those that no trigger keeps."""
         if self.triggers is None or not self.triggers.has_before(DELETE):
             return changes
-        gone = Pile[Changed]()
+        gone: list[Changed] = Pile()
         for change in each(changes):
-            if await self.triggers.before(DELETE, change.old, None, run) is not None:
+            row = await self.triggers.before(DELETE, change.old, None, run)
+            if row is not None:
                 gone.append(change)
         return gone
 

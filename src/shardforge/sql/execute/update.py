@@ -81,7 +81,8 @@ class LockedSource:
         if self.scan is not None:
             return await self._known(self.scan, run)
         every = await self._source.all_rows(run)
-        found, keys = table_for(len(every)), Pile[bytes]()
+        found = table_for(len(every))
+        keys: list[bytes] = Pile()
         for rows in portions(every):
             for row in self._not_written(rows, run):
                 if (key := row[self._key]) not in found:
@@ -95,7 +96,7 @@ class LockedSource:
         self._check_untouched(keys, run)
         if self.met is not None:
             await self.met.check(Pile(found[key] for key in each(keys)), run)
-        there = Pile[tuple[bytes, Row]]()
+        there: list[tuple[bytes, Row]] = Pile()
         for portion in portions(held):
             there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None]
             await run.changed(len(portion))
@@ -112,7 +113,7 @@ class LockedSource:
                 await change(portion, run)
             return len(found)
         few: dict[bytes, Row] = {}
-        keys = Pile[bytes]()
+        keys: list[bytes] = Pile()
         batches = self._source.batches(run)
         await followed_by(self._lock_all(batches, run, keys, few), batches.aclose)
         if len(keys) > BATCH_ROWS:
@@ -173,7 +174,7 @@ class LockedSource:
         transaction, strength = run.transaction, self._strength
         alone = transaction.lock_now(keys[0], strength) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.BLOCK)
-        found = Pile[tuple[bytes, Row]]()
+        found: list[tuple[bytes, Row]] = Pile()
         for part in parts(held):
             for lock in part:
                 if lock.value is None:
@@ -234,7 +235,7 @@ class Update(Change):
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes = Pile[Changed]()
+        changes: list[Changed] = Pile()
         if len(found) <= BATCH_ROWS:
             await self._complete(found, changes, run)
         else:
@@ -284,7 +285,8 @@ class Update(Change):
         if self.acts:
             transaction.writes.hide()
         apart = self.acts or (triggers is not None and triggers.has_before(UPDATE))
-        changes, combined = Pile[Changed](), Pile[Row]()
+        changes: list[Changed] = Pile()
+        combined: list[Row] = Pile()
         for portion in portions(await self._source.rows(run)):
             for key, source in portion:
                 old, values = await self._assign(source, run)
@@ -340,7 +342,7 @@ class Delete(Change):
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes = Pile[Changed]()
+        changes: list[Changed] = Pile()
         for portion in portions(found):
             changes += self._gone(portion)
             await run.changed(len(portion))
@@ -356,7 +358,8 @@ class Delete(Change):
 
     async def _change_with_triggers(self, triggers: Triggers, run: Run) -> tuple[int, list[Row]]:
         await triggers.begin(run, (DELETE, None))
-        gone, sources = Pile[Changed](), Pile[Row]()
+        gone: list[Changed] = Pile()
+        sources: list[Row] = Pile()
         for portion in portions(await self._source.rows(run)):
             for change, (_, source) in zip(self._gone(portion), portion, strict=True):
                 if await self.target.before_delete([change], run):

@@ -85,7 +85,7 @@ class _Reader:
         self.text = text
         self.delimiter = delimiter
         self.at = start
-        self.elements = Pile[str | None]()
+        self.elements: list[str | None] = Pile()
         self.dims: list[int] = []
 
     def fail(self, detail: str) -> QueryError:
