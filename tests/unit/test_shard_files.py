@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.ids import ShardId
+from shardforge.shard import files as shard_files
 from shardforge.shard.bootstrap import add_shards
 from shardforge.shard.command import Applied, applied_of, encode_applied
 from shardforge.shard.descriptor import ShardDescriptor, Span
@@ -40,6 +41,26 @@ def put(engine: Engine, pairs: list[Write], index: int) -> None:
 
 def rows(engine: Engine) -> list[Write]:
     return list(engine.scan(b"k", b"l"))
+
+
+def test_an_engine_that_is_staged_while_another_is_renewed_has_its_own_folder(tmp_path, monkeypatch) -> None:
+    directory, files = opened(tmp_path)
+    old, log = files.open()
+    put(old, OLD, 1)
+    old.flush()
+    staged, moved = [], shard_files.moved
+
+    def meanwhile(*arguments):
+        staged.append(files.stage())
+        moved(*arguments)
+
+    monkeypatch.setattr(shard_files, "moved", meanwhile)
+    renewed = files.renew(old)
+    files.drop(staged[0])
+    assert rows(renewed) == OLD
+    assert directory.engine_folder(1)[0].exists()
+    for one in (renewed, old, log, directory):
+        one.close()
 
 
 def test_a_snapshot_takes_the_place_of_an_engine_that_is_being_read(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Engine
-from shardforge.storage.engine_folders import give, moved, new_folder, remove, remove_others, was_given
+from shardforge.storage.engine_folders import claimed_folder, give, moved, remove, remove_others, was_given
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
@@ -269,7 +269,7 @@ class DiskFiles:
 
     def stage(self) -> Engine:
         """An empty engine in a folder of its own."""
-        return self._engine(new_folder(self._folder.path))
+        return self._engine(claimed_folder(self._folder.path))
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine and its folder."""
@@ -405,7 +405,7 @@ class DiskFiles:
 
     def _moved(self, path: Path) -> Path:
         """Another folder with the same files, as readers may still keep the engine alive that had this one."""
-        folder = new_folder(self._folder.path)
+        folder = claimed_folder(self._folder.path)
         moved(self._files, path, folder)
         _, installing = self._directory.engine_folder(self._shard)
         self._directory.use_folder(folder, installing=installing)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import threading
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,7 @@ _UNSHARED: Final = ("LOCK", "LOG", "IDENTITY")
 
 _given: set[Path] = set()
 """The folders that this process has given to an engine."""
+_claiming: Final = threading.Lock()
 
 
 def new_folder(shard: Path) -> Path:
@@ -30,6 +32,14 @@ def new_folder(shard: Path) -> Path:
     numbers = count(1)
     while (path := shard / f"{FIRST_FOLDER}.{next(numbers)}") in _given or path.exists():
         pass
+    return path
+
+
+def claimed_folder(shard: Path) -> Path:
+    """The same for a replica that runs: two threads may each make an engine for it at the same moment."""
+    with _claiming:
+        path = new_folder(shard)
+        give(path)
     return path
 
 
