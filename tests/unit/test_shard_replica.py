@@ -18,6 +18,7 @@ from shardforge.config import Config
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.keys import bucket_boundary, meta_key, range_prefix
+from shardforge.node.reports import report_of
 from shardforge.shard import reopening
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards
@@ -327,6 +328,20 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
             await asyncio.sleep(0.01)
     assert mvcc.newest(again.engine, A).value == b"kept"
     assert not store.stands, "another serving term begins with the new replica"
+    await store.close()
+    blocking.close()
+    data.close()
+
+
+async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
+    """So is one that could not be opened again. Reports of all shards must go on, or none is ever replaced."""
+    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
+    store = await open_store(data, Config(), SystemClock(), blocking)
+    replica = store.router.shard_of(A).replica
+    await replica.close()
+    sizes = {shard.shard: shard.bytes for shard in report_of(store.host, "", "", serving=True).shards}
+    assert sizes[replica.id] == 0
+    assert store.host.unwritten_bytes() >= 0
     await store.close()
     blocking.close()
     data.close()

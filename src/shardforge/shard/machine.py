@@ -67,6 +67,8 @@ class StateMachine:
         self._with = surroundings
         self._clock = surroundings.clock
         self._blocking = surroundings.blocking
+        self._released = False
+        """Whether engine and log are closed. A replica that could not be opened again stays so, and is asked about."""
         self._installing = False
         self.room = Room(surroundings.clock)
         self._pins = Pins(surroundings.blocking, surroundings.options.piece_bytes)
@@ -101,12 +103,12 @@ class StateMachine:
 
     @property
     def size_bytes(self) -> int:
-        """About how much the engine holds; 0 while it is being replaced."""
-        return 0 if self._installing else self.engine.approximate_size()
+        """About how much the engine holds; 0 while it is being replaced, or closed."""
+        return 0 if self._installing or self._released else self.engine.approximate_size()
 
     def statistics(self) -> dict[str, int]:
-        """The engine's figures; none while it is being replaced."""
-        return {} if self._installing else self.engine.statistics()
+        """The engine's figures; none while it is being replaced, or closed."""
+        return {} if self._installing or self._released else self.engine.statistics()
 
     def checks(self) -> Iterator[Check]:
         """Checks that together read all files."""
@@ -263,6 +265,7 @@ class StateMachine:
         self.files.record(self.descriptor, tuple(NodeId(node) for node in sorted(replicas)))
 
     def _release(self) -> None:
+        self._released = True
         self._pins.close()
         self._with.cache_memory.leave(self.cache)
         self._log.close()
