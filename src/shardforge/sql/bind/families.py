@@ -6,7 +6,7 @@ found can be written again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -25,6 +25,12 @@ def children_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
 def has_children(table: Table) -> bool:
     """Whether other tables inherit from it."""
     return table.inheritance is not None and bool(table.inheritance.children)
+
+
+def is_private(catalog: CatalogSnapshot, table: Table, session_path: Sequence[str]) -> bool:
+    """Whether it is a temporary table of another session. Its rows are no part of its parent's for this one."""
+    schema = catalog.schema_by_id(table.schema_id)
+    return schema is not None and schema.temporary_session != 0 and schema.name not in session_path[:1]
 
 
 def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int]]:

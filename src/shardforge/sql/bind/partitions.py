@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from shardforge.sql.bind.families import attnums_by_name, has_children, members
+from shardforge.sql.bind.families import attnums_by_name, has_children, is_private, members
 from shardforge.sql.bind.ranges import TABLE_OID, TableItem
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import (
@@ -75,8 +75,10 @@ class PartitionedItem(TableItem):
         """The tables that hold rows, each with the attnums there by those here, and what it holds."""
         assert self.table is not None, "it is a table's"
         if self.table.partitioning is None:
-            for member, attnums in members(self._shared.catalog, self.table):
-                yield member, {**attnums, OWNER_COLUMN: TABLE_OID}, ()
+            catalog = self._shared.catalog
+            for member, attnums in members(catalog, self.table):
+                if member.id == self.table.id or not is_private(catalog, member, self._shared.session_path):
+                    yield member, {**attnums, OWNER_COLUMN: TABLE_OID}, ()
             return
         same = {column.id: column.id for column in self.table.columns}
         waiting: list[tuple[Table, dict[int, int], tuple[Within, ...]]] = [(self.table, same, ())]

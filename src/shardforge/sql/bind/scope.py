@@ -44,6 +44,8 @@ class Shared:
     def __init__(self, env: BindEnvironment) -> None:
         self.env = env
         self.catalog = env.catalog
+        self.session_path = env.search_path
+        """The path that the statement began with. That of `env` is a view's while the view is bound."""
         self._next_column = 0
         self._next_cte = 0
         self.sites: dict[int, tuple[ColumnRef, int]] = {}

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.families import children_of
+from shardforge.sql.bind.families import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl, DdlContext, Node
@@ -51,7 +51,7 @@ async def truncate(ddl: Ddl, node: Node) -> str:
 async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
     """Add the partitions of a table, which hold its rows, or its descendants."""
     for partition in (*partitions_of(ddl.catalog, table), *children_of(ddl.catalog, table)):
-        if partition.id not in tables:
+        if partition.id not in tables and not is_private(ddl.catalog, partition, ddl.search_path):
             tables[partition.id] = await ddl.lock_exclusively(partition)
             await _partitions(ddl, tables, partition)
 
