@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import signal
 import socket
@@ -14,6 +13,7 @@ import typer
 import uvloop
 
 from shardforge import turns
+from shardforge.adapters.collector import keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 from shardforge.adapters.stack import allow_deep_statements
@@ -49,25 +49,14 @@ def serve(
         return runner.run(_serve(lambda: Node(config, seeds=seeds, sockets=sockets, machine=machine), machine, ready))
 
 
-def _relax_collector() -> None:
-    """Catalogs and caches live as long as the node: looking through them for cycles again and again costs a tenth.
-
-    A look through everything while a large transaction is in memory takes half a second, in which heartbeats do not
-    leave; cycles are made by errors and die young, so it is left to memory's real growth. The tree of a long statement
-    has hundreds of thousands of objects. A look through 300,000 takes 90 ms, one through the youngest 20,000 some six.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(5_000, 2, 300_000)
-
-
 async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callable[[Node], None]) -> bool:
     node, stopping = make(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
     await node.start()
-    _relax_collector()
+    relax_collector()
+    keep_young_objects_few()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     stopped = asyncio.create_task(stopping.wait(), name="signals")
