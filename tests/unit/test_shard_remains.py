@@ -16,9 +16,12 @@ from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import ShardId
 from shardforge.shard.command import Ingest, Piece, encode
+from shardforge.shard.consensus import FIRST
 from shardforge.shard.remains import drop_torn_files
+from shardforge.shard.replica import Replica
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.rocksdb_options import files_of
 from shardforge.storage.wal_format import unpack_mark
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import Store, open_store
@@ -54,12 +57,19 @@ async def values(store: Store) -> list[bytes | None]:
     return [await store.coordinator.read_latest(key) for key in KEYS]
 
 
+def replica_of(store: Store) -> Replica:
+    """The one with the rows."""
+    return next(replica for replica in store.host.replicas if replica.id == SHARD)
+
+
 async def fill(path: Path, config: Config | None = None, *, crash: bool = False) -> Path:
     """A shard with the rows; its folder. `crash`: what the engine had not written is in the log only."""
     live = path / "live" if crash else path
     async with running(live, config) as store:
         for key in KEYS:
             await write(store, key, b"row " + key)
+        while config is SHORT_LOG and replica_of(store)._log.base_index <= FIRST:  # it is cut behind a flush
+            await write(store, KEYS[-1], ROWS[-1])
         if crash:
             shutil.copytree(live, path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("live"))
     if crash:
@@ -126,15 +136,40 @@ async def test_a_manifest_is_made_anew_where_the_log_is_short(tmp_path: Path) ->
             assert SHARD in store.host.damaged()
 
 
-async def test_other_data_files_are_read_where_the_log_is_short(tmp_path: Path) -> None:
-    shard = await fill(tmp_path, SHORT_LOG)
-    files = sorted(shard.glob(DATA))
-    flip(files[0], -3)
+async def three_files(path: Path) -> list[Path]:
+    """A shard with a short log. Its data files: a compacted one, and two of level 0 with one row each."""
+    shard = await fill(path, SHORT_LOG)
+    async with running(path) as store:
+        engine = replica_of(store).engine
+        engine.flush()
+        engine.compact(b"", b"\xff" * 8)
+        await write(store, KEYS[0], ROWS[0])
+        engine.flush()
+        await write(store, KEYS[1], ROWS[1])
+    files = sorted(file for file, _, _ in files_of(manifest_of(shard).parent))
+    assert len(files) == 3
+    return files
+
+
+@pytest.mark.parametrize("damaged", [0, 1, 2])
+async def test_rows_of_a_damaged_data_file_are_errors_where_the_log_is_short(tmp_path: Path, damaged: int) -> None:
+    file = (await three_files(tmp_path))[damaged]
+    flip(file, -3)
+    for _ in range(2):
+        async with running(tmp_path) as store:
+            assert file.name in store.host.frozen[SHARD].reason
+            with pytest.raises(StorageError) as caught:
+                await values(store)
+            assert caught.value.sqlstate == "XX001"
+
+
+async def test_a_data_file_that_a_new_manifest_lacks_is_told_as_lost_commits(tmp_path: Path) -> None:
+    file = (await three_files(tmp_path))[0]
+    flip(file, -3)
+    flip(manifest_of(file.parent.parent), 100)
     async with running(tmp_path) as store:
-        assert files[0].name in store.host.frozen[SHARD].reason
-        with pytest.raises(StorageError) as caught:
-            await values(store)
-        assert caught.value.sqlstate == "XX001"
+        assert file.name in store.host.frozen[SHARD].commits
+        assert (await values(store))[:2] == ROWS[:2]
 
 
 async def test_a_damaged_log_costs_nothing_that_the_data_files_have(tmp_path: Path) -> None:

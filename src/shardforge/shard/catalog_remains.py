@@ -38,6 +38,7 @@ def catalog_anew(
     shard: ShardDescriptor,
     node: NodeId,
     old: Engine | None,
+    lacks_files: bool,
     said: str,
     log: ShardLog | None,
     make_engine: MakeEngine,
@@ -45,7 +46,7 @@ def catalog_anew(
 ) -> tuple[Engine, bool]:
     """Another engine, and whether it lacks anything. Blocks. Raises DamageError when there is nothing to make it of.
 
-    `old`: the damaged one, if it opens; `said`: what is wrong with it.
+    `old`: the damaged one, if it opens; `lacks_files`: it opened without some; `said`: what is wrong with it.
     """
     folder = directory.shard(shard.id).path
     copy = read_copy(OsFiles(), folder)
@@ -54,7 +55,7 @@ def catalog_anew(
     path = new_folder(folder)
     engine = make_engine(path, False)
     try:
-        lost = _fill(engine, old, copy)
+        lost = _fill(engine, old, lacks_files, copy)
         _put_applied(engine, shard, node, copy, log, wall_us, said)
     except BaseException:
         engine.close()
@@ -66,14 +67,14 @@ def catalog_anew(
     return engine, lost
 
 
-def _fill(engine: Engine, old: Engine | None, copy: CatalogCopy | None) -> bool:
+def _fill(engine: Engine, old: Engine | None, lacks_files: bool, copy: CatalogCopy | None) -> bool:
     """Write what the copy has, and from the damaged engine what it has not; whether some is in neither."""
     if copy is not None:
         for pairs in copy.pieces:
             engine.write(pairs)
     lost = False
     for start, end in [(START, END)] if copy is None else copy.gaps:
-        if old is None or _take(engine, old, start, end):
+        if old is None or _take(engine, old, start, end) or lacks_files:
             lost = True
     return lost
 

@@ -3,7 +3,7 @@
     damaged           what is done                                                              what is lost
     RocksDB's files   if the log has all entries from the first on, they are applied again      nothing
     the catalog's     otherwise they are made anew of their copy, see `catalog_remains`         nothing
-    its MANIFEST      otherwise another one is made from the data files                         what nobody can tell
+    its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
     a data file       otherwise the others are read, and what asks for that one fails           its rows
     the log           entries that cannot be read become entries without effect                 their commits
 
@@ -102,22 +102,25 @@ def open_remains(
     elif engine is None and shard.id == META_SHARD:
         engine, damage = _catalog(directory, path, shard, node, said, log, make_engine, wall_us)
     elif engine is None:
-        engine, damage = _damaged_engine(directory, path, shard, said, make_engine)
+        engine, damage, lacking = _damaged_engine(directory, path, shard, said, make_engine)
+        if lacking:
+            commits = f"the commits in {', '.join(lacking)}, as the MANIFEST is damaged too"
         if not _has_own_records(engine, shard):
             if log is None:
                 engine.close()
                 raise DamageError(damage)
             put_own_records(engine, shard, node, log, wall_us)
-            commits = "maybe the last commits, as data files do not tell what they have"
+            commits = commits or "maybe the last commits, as data files do not tell what they have"
     applied = applied_of(engine)
     if log is not None and not log.base_index <= max(applied.index, FIRST) <= max(log.last_index, FIRST):
         log.close()  # some of it is missing
         log = None
     if log is None:
         directory.keep_damaged(shard.id, wal, "The log could not be read")
-        commits, writes = _mend_log(wal, engine, applied if applied.index else Applied(FIRST, FIRST))
+        lost, writes = _mend_log(wal, engine, applied if applied.index else Applied(FIRST, FIRST))
+        commits = ", and ".join(filter(None, (commits, lost)))
         log = RaftLog.open(wal)
-        what = f"It lost {commits}" if commits else "Nothing is lost, as the data files have its commits"
+        what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
         directory.repaired.append(f"shard {shard.id}: the log was damaged. {what}")
         if shard.id == META_SHARD:
             window.append(Window(WINDOW_ANCHOR, Timestamp(wall_us + AHEAD_US)))
@@ -176,12 +179,13 @@ def _catalog(
 ) -> tuple[Engine, str]:
     """The catalog's engine, made anew; the second is what was wrong with the old one, if that has cost anything."""
     old: Engine | None = None
+    lacking: list[str] = []
     try:
-        old, said = _damaged_engine(directory, path, shard, said, make_engine)
+        old, said, lacking = _damaged_engine(directory, path, shard, said, make_engine)
     except DamageError as damage:
         said = damage.message
     try:
-        engine, lost = catalog_anew(directory, shard, node, old, said, log, make_engine, wall_us)
+        engine, lost = catalog_anew(directory, shard, node, old, bool(lacking), said, log, make_engine, wall_us)
     finally:
         if old is not None:
             old.close()
@@ -193,11 +197,14 @@ def _catalog(
 
 def _damaged_engine(
     directory: DataDirectory, path: Path, shard: ShardDescriptor, said: str, make_engine: MakeEngine
-) -> tuple[Engine, str]:
-    """An engine without what cannot be read, and what that is. The files as they are stay in `damaged/`."""
+) -> tuple[Engine, str, list[str]]:
+    """An engine over damaged files, what is wrong with it, and the files that it lacks without an error to say so.
+
+    The files as they are stay in `damaged/`.
+    """
     directory.keep_damaged(shard.id, path, said)
     try:
-        return make_engine(path, True), said
+        return make_engine(path, True), said, []
     except DamageError:
         pass
     folder = new_folder(path.parent)
@@ -205,12 +212,13 @@ def _damaged_engine(
     for file in path.glob("*.sst"):
         os.link(file, folder / file.name)
     try:
-        make_manifest(folder)
+        lacking = make_manifest(folder)
     except Exception as error:
         raise DamageError(f"{said}; and it cannot be made anew: {error}") from error
     engine = make_engine(folder, True)
     directory.use_folder(folder)
-    return engine, f"{said}. It was made anew from the data files: rows that were deleted of late may be there again"
+    said += ". It was made anew from the data files: rows that were deleted of late may be there again"
+    return engine, said, lacking
 
 
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:

@@ -15,7 +15,7 @@ engine that has a stub has its pieces.
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import google_crc32c
@@ -113,8 +113,12 @@ def resolved(cursor: Any, pairs: list[Pair]) -> list[Pair]:
 class LargeValues:
     """The stubs of one engine."""
 
-    def __init__(self, found: Iterator[Pair], ahead: Iterator[Pair]) -> None:
-        """`found`: the pairs from `STUBS` on, up to the pieces. `ahead`: those from `AHEAD` on."""
+    def __init__(self, found: Iterable[Pair], ahead: Iterable[Pair], *, whole: bool = True) -> None:
+        """`found`: the pairs from `STUBS` on, up to the pieces. `ahead`: those from `AHEAD` on.
+
+        `whole` is false where damage hides some of them. Then any value that is read may be a stub.
+        """
+        self._whole = whole
         self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
         """What has been written ahead for a key; None where pieces may be missing."""
         self._stubs: dict[bytes, Stub] = {}
@@ -124,7 +128,7 @@ class LargeValues:
             self._stubs[key[len(STUBS) :]] = stub
 
     def __bool__(self) -> bool:
-        return bool(self._stubs)
+        return bool(self._stubs) or not self._whole
 
     def batch(self, writes: Sequence[Write], stubs: dict[int, Stub]) -> list[Write]:
         """A batch with stubs in place of large values, by their places in it, and without what they replace."""

@@ -126,8 +126,14 @@ class RocksEngine:
         self._flushed = 0
         self._errors = 0
         """How many failures in the background are known to be over."""
-        self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END), self.scan_stubs(AHEAD, AHEAD_END))
+        self._large = LargeValues((), (), whole=False)
         shared.add(self)
+        try:
+            self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END), self.scan_stubs(AHEAD, AHEAD_END))
+        except DamageError:
+            if not damaged:
+                self.close()
+                raise
 
     def _failure(self, error: Exception, doing: str, database: Any = None) -> StorageError:
         """What to raise. `database`: the one that failed, where another may have taken its place since."""

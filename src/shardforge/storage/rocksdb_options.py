@@ -80,11 +80,16 @@ def options_of(
     return options
 
 
-def make_manifest(folder: Path) -> None:
-    """Make a database of the data files that are in a folder. Raises whatever RocksDB says."""
+def make_manifest(folder: Path) -> list[str]:
+    """Make a database of the data files in a folder; the names of those that it lacks, as they are damaged.
+
+    Raises whatever RocksDB says.
+    """
+    before = {file.name for file in folder.glob("*.sst")}
     options = rocksdict.Options(raw_mode=True)
     options.set_block_based_table_factory(table_options())
     rocksdict.Rdict.repair(str(folder), options)
+    return sorted(before & {file.name for file in folder.glob("lost/*.sst")})
 
 
 def files_of(folder: Path) -> list[tuple[Path, bytes, bytes]]:
