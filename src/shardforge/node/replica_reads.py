@@ -36,7 +36,7 @@ READ_INDEX: Final = "read_index"
 ANSWER_SECONDS: Final = 1.0
 COMMITS_SECONDS: Final = 0.003
 """How long the leading node waits for commits under way. Who gets no read index asks for the rows."""
-LAG_SECONDS: Final = 0.05
+LAG_SECONDS: Final = 0.015
 """How long a read waits for replicas that are behind, before the leading node is asked for the rows."""
 
 Waiters = list[Callable[[ReadIndex], None]]

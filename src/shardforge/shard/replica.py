@@ -61,8 +61,10 @@ DEFER_SECONDS = 0.01
 GATHER_TURNS = 4
 GATHER_NS = 2_000_000
 """How long the first command of an entry waits for others: so many turns of the loop, and no longer than this."""
-LARGE_ENTRY_BYTES = 32 * 1024
-"""After applying such an entry the loop runs on: heartbeats must not wait for many of them."""
+RUN_BYTES = 32 * 1024
+"""Small commits of so many bytes in all are applied at once."""
+TURN_BYTES = 4 * 1024
+"""After entries of so many bytes the loop runs on. They may name 250 intents, each of which is read and written."""
 STOPPED_SECONDS = 0.005
 """How often an engine that takes no writes is asked again."""
 FOREVER_US = 1 << 62
@@ -229,7 +231,7 @@ class Replica(GroupMember):
                     self._send(responses)
             apply = ready.storage_apply
             if apply is not None:
-                entries, start = apply.entries, 0
+                entries, start, unbroken = apply.entries, 0, 0
                 while start < len(entries):
                     run = self._run_of_commits(entries, start) if start + 1 < len(entries) else ()
                     count = len(run) or 1
@@ -241,7 +243,9 @@ class Replica(GroupMember):
                     start += count
                     if last.term != self.leader_term and node.is_leader:
                         await self._begin_serving()
-                    if len(last.data) > LARGE_ENTRY_BYTES or count > 1:
+                    unbroken += len(last.data)
+                    if unbroken > TURN_BYTES or count > 1:
+                        unbroken = 0
                         await asyncio.sleep(0)
                 node.applied(apply)
                 self._tell_soon()
@@ -345,7 +349,7 @@ class Replica(GroupMember):
         for place in range(start, len(entries)):
             entry = entries[place]
             size += len(entry.data)
-            if size > LARGE_ENTRY_BYTES or not entry.data or entry.kind is not EntryKind.NORMAL:
+            if size > RUN_BYTES or not entry.data or entry.kind is not EntryKind.NORMAL:
                 break
             if self._proposals.at(entry.index) is not None:
                 break
