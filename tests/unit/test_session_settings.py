@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.session.settings import Settings, split_identifiers
+from shardforge.sql.session.search_path import names_in
+from shardforge.sql.session.settings import Settings
+from tests.inprocess import run, running_node, session_of
 
 
 def test_local_ends_with_the_transaction_and_session_values_stay() -> None:
@@ -136,9 +138,43 @@ def test_dotted_names_belong_to_the_application() -> None:
     ],
 )
 def test_search_path(text: str, names: tuple[str, ...]) -> None:
-    assert split_identifiers(text) == names
+    assert tuple(names_in(text)) == names
+    assert tuple(names_in(text + " " * 100_000)) == names
 
 
 def test_unclosed_quotes_in_search_path_are_refused() -> None:
     with pytest.raises(QueryError, match="search_path"):
-        split_identifiers('"abc')
+        Settings().set("search_path", '"abc')
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "kept"),
+    [
+        ("statement_timeout", "0" * 300_000 + "5" + " " * 300_000 + "s", "5s"),
+        ("statement_timeout", "2." + "51" * 200_000 + "s", "2515ms"),
+        ("extra_float_digits", " " * 300_000 + "2", "2"),
+        ("datestyle", "sql, dmy, " * 40_000 + "euro", "SQL, DMY"),
+    ],
+    ids=["zeros", "fraction", "blanks", "list"],
+)
+def test_a_long_value_means_what_it_says(name: str, value: str, kept: str) -> None:
+    settings = Settings()
+    settings.set(name, value)
+    assert settings.show(name) == kept
+
+
+@pytest.mark.parametrize("digits", [400, 300_000])
+def test_a_time_of_many_digits_is_refused(digits: int) -> None:
+    with pytest.raises(QueryError) as caught:
+        Settings().set("statement_timeout", "9" * digits)
+    assert caught.value.sqlstate == "22023"
+
+
+async def test_a_table_is_found_at_the_end_of_a_long_search_path() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE SCHEMA last")
+        await run(session, "CREATE TABLE last.t AS SELECT 7")
+        path = ", ".join(f"tenant_{number}" for number in range(30_000))
+        await run(session, f"SELECT set_config('search_path', '{path}, last', false)")
+        assert await run(session, "SELECT *, current_schema() FROM t") == [(7, "last")]

@@ -6,21 +6,24 @@ from typing import TYPE_CHECKING
 
 from shardforge.sql.catalog.privileges import Access, access_of, rights_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.sql.session.search_path import is_long, names_in
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.session.settings import Settings
 
+_BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
+
 
 class Names:
     """A catalog, seen by one user."""
 
-    __slots__ = ("access", "catalog", "path", "setting", "temporary", "version")
+    __slots__ = ("access", "binding", "catalog", "path", "temporary", "version")
 
     def __init__(
         self,
         catalog: CatalogSnapshot,
-        setting: tuple[str, ...],
+        binding: object,
         path: tuple[str, ...],
         access: Access | None,
         *,
@@ -28,8 +31,8 @@ class Names:
     ) -> None:
         self.catalog = catalog
         self.version: int = catalog.version
-        self.setting = setting
-        """search_path as it is set."""
+        self.binding = binding
+        """That of the settings: it is another object after each change of them."""
         self.path = path
         """search_path as it is searched."""
         self.access = access
@@ -42,7 +45,11 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     """search_path with "$user" replaced and without schemas that the user may not use, behind the session's temporary
     schema once it has one."""
     access = access_of(catalog, settings.acting_role(catalog))
-    path = [settings.user if name == "$user" else name for name in settings.search_path]
+    names = (settings.user if name == "$user" else name for name in names_in(settings.search_path))
+    if is_long(settings.search_path):  # a look for a name goes through the whole path in one turn
+        path = list(dict.fromkeys(name for name in names if name in _BUILT_IN or catalog.schema_by_name(name)))
+    else:
+        path = list(names)
     if access is not None:
         schemas = [(name, catalog.schema_by_name(name)) for name in path]
         path = [name for name, schema in schemas if schema is None or "U" in rights_of(schema, access.roles)]
@@ -50,4 +57,4 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     if access is not None:
         access.path = searched
     temporary = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}") is not None
-    return Names(catalog, settings.search_path, searched, access, temporary=temporary)
+    return Names(catalog, settings.binding, searched, access, temporary=temporary)

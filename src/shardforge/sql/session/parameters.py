@@ -8,16 +8,20 @@ or 22023.
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from shardforge import copies
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
 from shardforge.sql.session import tuning
+from shardforge.sql.session.search_path import names_in
 from shardforge.sql.types.encodings import convertible, encoding_named
 from shardforge.sql.types.interval_text import parse_interval
 from shardforge.sql.types.textsearch_names import CONFIGURATIONS
 from shardforge.sql.types.timezone import interval_zone_name, timezone_setting
+from shardforge.sql.types.tokens import TokenPattern
 
 _TIME_UNITS_MS = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
@@ -42,6 +46,11 @@ def _text_search(value: str) -> str:
 
 
 def _any(value: str) -> str:
+    return value
+
+
+def _search_path(value: str) -> str:
+    deque(names_in(value), maxlen=0)
     return value
 
 
@@ -144,13 +153,14 @@ _ORDERS = (("ymd", "YMD"), ("dmy", "DMY"), ("euro", "DMY"), ("mdy", "MDY"), ("us
 
 
 def _no_date_style(value: str, detail: str) -> QueryError:
-    return QueryError(f'invalid value for parameter "DateStyle": "{value}"', "22023", detail=detail)
+    return QueryError(f'invalid value for parameter "DateStyle": "{abridged(value)}"', "22023", detail=detail)
 
 
 def date_style(value: str, current: str) -> str:
     """What SET DateStyle = `value` makes of the current one: a style, an order of day and month, or both."""
-    styles, orders = [], []
-    for word in (part.strip().lower() for part in value.split(",")):
+    styles: set[str] = set()
+    orders: set[str] = set()
+    for word in (abridged(copies.trimmed(part)).lower() for part in copies.split(value, ",")):
         if word == "default":
             word_style, word_order = "ISO", "MDY"
         else:
@@ -159,14 +169,12 @@ def date_style(value: str, current: str) -> str:
             word_style, word_order = dict(_STYLES).get(known, ""), dict(_ORDERS).get(known, "")
             if not known:
                 raise _no_date_style(value, f'Unrecognized key word: "{word}".')
-        styles += [word_style] * bool(word_style)
-        orders += [word_order] * bool(word_order)
-    if len(set(styles)) > 1 or len(set(orders)) > 1:
+        styles.update(filter(None, [word_style]))
+        orders.update(filter(None, [word_order]))
+    if len(styles) > 1 or len(orders) > 1:
         raise _no_date_style(value, 'Conflicting "datestyle" specifications.')
     style, order = current.split(", ")
-    if "German" in styles and not orders:
-        orders = ["DMY"]
-    return f"{(styles or [style])[0]}, {(orders or [order])[0]}"
+    return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
 
 
 def _encoding(value: str) -> str:
@@ -263,7 +271,7 @@ _TABLE = [
     Parameter("quote_all_identifiers", "off", _only_off),
     Parameter("role", "none", _any),
     Parameter("row_security", "on", _boolean),
-    Parameter("search_path", '"$user", public', _any),
+    Parameter("search_path", '"$user", public', _search_path),
     Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
     Parameter("server_version", "15.0 (ShardForge)", _any, reported=True, read_only=True),
     Parameter("server_version_num", "150000", _any, read_only=True),
@@ -314,8 +322,15 @@ def parameter(name: str) -> Parameter:
     return found
 
 
-VALUE_MAX = 1 << 18
-"""A value is read in one turn. This is a search path of 4,000 schemas with the longest names."""
+_RUNS = [TokenPattern(run) for run in (r"(\s)\s+", r"(?<!0)(0{400})0+", r"(?<!\d)(\d{800})\d+")]
+"""Blanks and digits of which the first ones decide what a value means."""
+
+
+def _shortened(value: str) -> str:
+    """A long value as a short one that means the same, as it is read in one turn."""
+    for run in _RUNS:
+        value = run.sub(lambda found: found[1], value)
+    return abridged(value)
 
 
 def normalized(name: str, value: str, current: str | None = None) -> str:
@@ -326,11 +341,11 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     found = parameter(name)
     if found.read_only:
         raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
-    if len(value) > VALUE_MAX and (found.normalize is not _any or found.name == "search_path"):
-        raise QueryError(f'value for parameter "{found.name}" is too long: it may have {VALUE_MAX} characters', "22023")
+    if len(value) > copies.SMALL and found.normalize not in (_any, _search_path) and found.name != "DateStyle":
+        value = _shortened(value)
     try:
         if found.name == "DateStyle" and current is not None:
             return date_style(value, current)
         return found.normalize(value)
-    except ValueError:
+    except (ValueError, OverflowError):
         raise QueryError(f'invalid value for parameter "{found.name}": "{value}"', "22023") from None

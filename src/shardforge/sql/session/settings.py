@@ -83,7 +83,7 @@ class Settings:
         self.idle_timeout_ms = milliseconds(current["idle_session_timeout"])
         self.replica = current["session_replication_role"] == "replica"
         """Whether triggers and foreign keys are those of a replica: most do nothing there."""
-        self.search_path = split_identifiers(current["search_path"])
+        self.search_path = current["search_path"]
         role, self.session_user = current[ROLE], current[SESSION]
         self.user = self.session_user if role == NO_ROLE else role
         """Whose rights count."""
@@ -307,32 +307,3 @@ def _restore(values: dict[str, str], name: str, value: str | None) -> None:
         values.pop(name, None)
     else:
         values[name] = value
-
-
-def split_identifiers(text: str) -> tuple[str, ...]:
-    """The names of a comma-separated identifier list such as search_path; 22023 when it is not one."""
-    names: list[str] = []
-    position = 0
-    text = text.strip()
-    while position < len(text):
-        if text[position] == '"':
-            end = text.find('"', position + 1)
-            while end != -1 and text[end : end + 2] == '""':
-                end = text.find('"', end + 2)
-            if end == -1:
-                raise QueryError(f'invalid value for parameter "search_path": "{text}"', "22023")
-            names.append(text[position + 1 : end].replace('""', '"'))
-            position = end + 1
-        else:
-            end = position
-            while end < len(text) and text[end] != ",":
-                end += 1
-            names.append(text[position:end].strip().lower())
-            position = end
-        rest = text[position:].lstrip()
-        if rest and not rest.startswith(","):
-            raise QueryError(f'invalid value for parameter "search_path": "{text}"', "22023")
-        position = len(text) - len(rest.removeprefix(",").lstrip())
-        if not rest:
-            break
-    return tuple(name for name in names if name)

@@ -1,0 +1,45 @@
+"""The text of the setting search_path as names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+from shardforge import copies
+from shardforge.errors import QueryError, abridged
+from shardforge.sql.types.tokens import behind_blanks, quoted_name
+from shardforge.turns import breathe, unbroken
+
+
+def is_long(text: str) -> bool:
+    """Whether others have their turns while it is read."""
+    return len(text) > copies.STRETCH
+
+
+def names_in(text: str) -> Iterator[str]:
+    """The names, one by one. Raises: 22023 when the text is no list of names."""
+    return _names(text) if is_long(text) else iter(_short_names(text))
+
+
+@lru_cache(maxsize=256)
+def _short_names(text: str) -> tuple[str, ...]:
+    return unbroken(tuple, _names(text))
+
+
+def _names(text: str) -> Iterator[str]:
+    at = 0
+    while (at := behind_blanks(text, at)) < len(text):
+        name: str | None
+        if text[at] == '"':
+            name, end = quoted_name(text, at)
+            end = behind_blanks(text, end)
+            if name is None or text[end : end + 1] not in (",", ""):
+                raise QueryError(f'invalid value for parameter "search_path": "{abridged(text)}"', "22023")
+        else:
+            end = copies.find(text, ",", at)
+            end = len(text) if end < 0 else end
+            name = abridged(copies.trimmed(copies.cut(text, at, end))).lower()
+        if name:
+            yield name
+        at = end + 1
+        breathe()
