@@ -19,6 +19,8 @@ from shardforge.storage.large_values import is_stub
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb_waits import LEVEL0_FILES_MAX
+from shardforge.storage.sorted_files import plain_pairs
 
 Open = Callable[[Path], Engine]
 
@@ -358,6 +360,47 @@ def test_many_idle_shards_leave_room_for_a_writer(tmp_path: Path) -> None:
     assert engines[0].statistics()["level0_files"] == 0, "its memtable is small"
     for engine in engines:
         engine.close()
+
+
+def test_others_run_while_an_engine_that_closes_waits_for_the_compaction_of_another(tmp_path: Path) -> None:
+    shared = SharedMemory(1 << 20, 256 << 20)
+    busy, closing = (RocksEngine(tmp_path / name, shared, "zstd") for name in ("busy", "closing"))
+    chance = random.Random(1)
+    for _ in range(4):  # the fourth file begins a compaction
+        busy.write([(b"k%04d" % chance.randrange(10_000), chance.randbytes(20_000).hex().encode()) for _ in range(400)])
+        busy.flush()
+    for _ in range(4):
+        closing.write([(b"a", b""), (b"z", b"")])
+        closing.flush()
+    closer = threading.Thread(target=closing.close)
+    closer.start()
+    looks = 0
+    while busy.statistics()["level0_files"]:
+        closer.join(0.001)
+        looks += 1
+    closer.join()
+    busy.close()
+    assert looks > 5
+
+
+def test_a_flush_is_not_begun_where_it_would_wait_for_a_compaction(tmp_path: Path) -> None:
+    engine = RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20), "none")
+    engine.keep_files()
+    for _ in range(LEVEL0_FILES_MAX):
+        engine.write([(b"a", bytes(100_000))])
+        engine.flush()
+    engine.write([(b"a", bytes(100_000))])
+    engine.begin_flush()
+    assert engine.memtable_bytes() > 100_000
+    engine.close()
+
+
+def test_a_file_is_linked_over_keys_that_are_in_the_memtable(tmp_path: Path) -> None:
+    engine = RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20), "none")
+    engine.write([(b"b", b"old"), (b"c", b"kept")])
+    engine.ingest([plain_pairs([b"a", b"b", b"d"], [b"1", b"2", b"3"])])
+    assert engine.get_many([b"a", b"b", b"c"]) == [b"1", b"2", b"kept"]
+    engine.close()
 
 
 def test_the_largest_memtable_makes_room_for_the_others(tmp_path: Path) -> None:

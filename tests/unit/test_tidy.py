@@ -22,6 +22,7 @@ DOORS = {
         "storage/rocksdb_errors.py",
         "storage/rocksdb_memory.py",
         "storage/rocksdb_options.py",
+        "storage/rocksdb_waits.py",
         "storage/rocksdb.py",
         "storage/sorted_files.py",
     },

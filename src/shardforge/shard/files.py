@@ -387,7 +387,7 @@ class DiskFiles:
         draft, data = self._directory.draft_shard(metadata_of(child))
         engine.checkpoint(data)
         log = RaftLog.open(draft.wal)
-        forked = self._engine(data)
+        forked = self._engine(data, damaged=True)  # so it begins no compaction, for which `close` would wait
         try:
             begin(division, forked, log)
             forked.flush()

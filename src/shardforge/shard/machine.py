@@ -264,12 +264,12 @@ class StateMachine:
         self.engine.flush()
         self.files.record(self.descriptor, tuple(NodeId(node) for node in sorted(replicas)))
 
-    def _release(self) -> None:
+    async def _release(self) -> None:
         self._released = True
         self._pins.close()
         self._with.cache_memory.leave(self.cache)
         self._log.close()
-        self.engine.close()
+        await self._blocking.run(self.engine.close)
 
 
 def _is_large(writes: Sequence[Write]) -> bool:

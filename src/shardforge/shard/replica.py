@@ -177,7 +177,7 @@ class Replica(GroupMember):
             await asyncio.gather(self._pump, return_exceptions=True)
         await self._flushing.settled()
         self._stop(ConsensusError(f"shard {self.id} is closed"))
-        self._release()
+        await self._release()
 
     def kill(self) -> None:
         """Stop at once, as a crash would; nothing is closed. For tests and simulation."""

@@ -20,7 +20,6 @@ same memtable: so none is used between `delete_span` and the end of a flush.
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
@@ -32,6 +31,7 @@ import rocksdict
 
 from shardforge import copies
 from shardforge.errors import StorageError
+from shardforge.storage import rocksdb_waits
 from shardforge.storage.checks import Check, reading
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineClosedError, Pair, Write
@@ -449,8 +449,7 @@ class RocksEngine:
 
     def begin_flush(self) -> None:
         """Have what is in memory written behind the caller's back."""
-        with contextlib.suppress(Exception):  # the shard's own next flush says so
-            self._database.flush(wait=False)
+        rocksdb_waits.begin_flush(self._database)
 
     def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
         """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
@@ -582,8 +581,4 @@ class RocksEngine:
         self._get = _closed_get
         self._cursors = []
         self._shared.remove(self)
-        with contextlib.suppress(Exception):  # the shard's log has what could not be flushed
-            self._database.flush(wait=True)
-        self._database.cancel_all_background(True)
-        with contextlib.suppress(Exception):  # it is closed, and says that it could not flush again
-            self._database.close()
+        rocksdb_waits.close(self._database)

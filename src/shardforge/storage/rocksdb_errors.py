@@ -18,6 +18,8 @@ _UNREADABLE: Final = re.compile(
 """How RocksDB says that a file of its own is gone, or that the disk does not give it back."""
 _LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """How it says that it cannot tell which files there are."""
+_CLOSING: Final = "Already mutably borrowed"
+"""How rocksdict says that another thread is closing the instance."""
 
 
 def is_about_list(error: Exception) -> bool:
@@ -27,9 +29,9 @@ def is_about_list(error: Exception) -> bool:
 
 def failure(error: Exception, doing: str) -> StorageError:
     """rocksdict raises bare Exceptions whose text begins with RocksDB's status."""
-    if isinstance(error, rocksdict.DbClosedError):
-        return EngineClosedError()
     text = str(error)
+    if isinstance(error, rocksdict.DbClosedError) or text == _CLOSING:
+        return EngineClosedError()
     if "Corruption" in text or _UNREADABLE.search(text):
         return DamageError(f"data is damaged: {text}")
     if "No space left" in text:

@@ -6,6 +6,7 @@ alone, so that simulated runs repeat to the byte. Each engine takes both, becaus
 
 from __future__ import annotations
 
+import os
 import struct
 import tempfile
 from collections import deque
@@ -16,6 +17,7 @@ from typing import Final
 
 import rocksdict
 
+from shardforge.storage import rocksdb_waits
 from shardforge.storage.engine import Pair
 
 _PLAIN: Final = b"shardforge pairs"
@@ -73,13 +75,13 @@ class TableWriter:
 
 
 def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes]) -> None:
-    """Put the pieces of a sorted file together in the database's folder, and have it link the file, which it syncs."""
+    """Put the pieces of a sorted file together in the database's folder, and have it link the file."""
     path = folder / _LINKED
-    options = rocksdict.IngestExternalFileOptions()
-    options.set_move_files(True)
     try:
         _write_table(path, pieces)
-        database.ingest_external_file([str(path)], options)
+        with path.open("rb") as file:
+            os.fsync(file.fileno())  # RocksDB would, with the interpreter held
+        rocksdb_waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)
 
