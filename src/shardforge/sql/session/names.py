@@ -18,12 +18,12 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 class Names:
     """A catalog, seen by one user."""
 
-    __slots__ = ("access", "binding", "catalog", "path", "temporary", "version")
+    __slots__ = ("access", "catalog", "path", "settings_version", "temporary", "version")
 
     def __init__(
         self,
         catalog: CatalogSnapshot,
-        binding: object,
+        settings_version: int,
         path: tuple[str, ...],
         access: Access | None,
         *,
@@ -31,8 +31,7 @@ class Names:
     ) -> None:
         self.catalog = catalog
         self.version: int = catalog.version
-        self.binding = binding
-        """That of the settings: it is another object after each change of them."""
+        self.settings_version = settings_version
         self.path = path
         """search_path as it is searched."""
         self.access = access
@@ -57,4 +56,4 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     if access is not None:
         access.path = searched
     temporary = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}") is not None
-    return Names(catalog, settings.binding, searched, access, temporary=temporary)
+    return Names(catalog, settings.version, searched, access, temporary=temporary)

@@ -205,7 +205,7 @@ class Session:
     def names(self) -> Names:
         """What names are looked up in now; the same object as long as that is the same."""
         catalog, known = self.catalog, self._known_names
-        if known is None or known.catalog is not catalog or known.binding is not self.settings.binding:
+        if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
