@@ -19,6 +19,7 @@ from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
 from shardforge.server.steps import CANCEL, ID_BYTES
 from shardforge.sql.remote.catalog import RemoteCatalog
+from shardforge.sql.remote.session import give_back
 from shardforge.telemetry import Telemetry
 from shardforge.txn.read_index import NONE, ReadIndex, read_index
 from shardforge.txn.replica_store import ReplicaStore
@@ -59,6 +60,11 @@ class Pair:
             catalog = self.server.sessions.remote.catalog
             assert isinstance(catalog, RemoteCatalog)
             catalog.hear(term, position)
+
+    async def recall(self, _node: NodeId, table: int) -> None:
+        """The leader ends the loans of a table."""
+        assert self.server.sessions.remote is not None
+        await give_back(self.server.sessions.remote, table)
 
     async def lose_leader(self) -> None:
         """Break the connections of all sessions to the leader, and return when these have ended there."""
@@ -137,6 +143,7 @@ async def pair(config: Config = MEMORY, *, replicas: bool = False) -> AsyncItera
         both = Pair(node, far, server, peers)
         assert node.instance is not None
         node.instance.copies.tell = both.hear
+        node.instance.catalog.locks.loans.recall_from = both.recall
         _, both.port = await server.listen()
         far.network.set_address(SECOND, f"127.0.0.1:{both.port}")
         node.sessions.cancel_at = lambda at, number, secret: far.network.tell(

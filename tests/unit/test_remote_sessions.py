@@ -421,10 +421,13 @@ async def test_a_commit_that_fails_before_it_begins_ends_the_block(commit: str) 
     async with pair() as both:
         client, other = await ready(both), await both.connect_to_leader()
         await client.execute("CREATE TABLE log (line text)")
-        await client.execute("INSERT INTO log VALUES ('first')")
+        for _ in range(2):
+            await client.execute("INSERT INTO log VALUES ('first')")
         for statement in ("BEGIN", "COMMIT", "BEGIN"):  # so COMMIT runs here, and END is passed on
             await client.execute(statement)
         await client.execute("INSERT INTO log VALUES ('second')")  # the leader hears of it with the commit
+        assert both.node.instance is not None
+        both.node.instance.catalog.locks.loans.recall_from = lambda *_: asyncio.sleep(0)  # the recall is lost
         await other.execute("ALTER TABLE log ADD level int")
         with pytest.raises(asyncpg.SerializationError):
             await client.execute(commit)

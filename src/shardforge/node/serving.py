@@ -35,6 +35,7 @@ from shardforge.shard.host import Host
 from shardforge.shard.remote.service import ShardService
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.remote.catalog import RemoteCatalog
+from shardforge.sql.remote.session import give_back
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.serving_term import ServingTerm
 from shardforge.telemetry import Telemetry
@@ -50,6 +51,8 @@ log = logging.getLogger("shardforge.node")
 
 DEFINED: Final = Method("catalog.defined", tuple[int, int], NOTHING, seconds=1.0)
 """Tells a node that has a copy of the catalog which leadership's has reached which position."""
+RECALL: Final = Method("table.recall", int, NOTHING, seconds=2.0)
+"""Ends the loans of a table to a node's sessions (`sql.catalog.loans`)."""
 
 
 class Sessions(Protocol):
@@ -107,6 +110,7 @@ class Serving:
         self._beside: list[asyncio.Task[None]] = []
         """Work that ends with the controller."""
         peering.calls.answer(DEFINED, self._on_defined)
+        peering.calls.answer(RECALL, self._on_recall)
         self.following = Following(
             config,
             host,
@@ -183,8 +187,15 @@ class Serving:
     async def _tell_defined(self, node: NodeId, term: int, position: int) -> None:
         await self._peering.calls.to(node, DEFINED, (term, position))
 
+    async def _on_recall(self, table: int) -> None:
+        if self._sessions.remote is not None:
+            await give_back(self._sessions.remote, table)
+
     def _began(self, serving_term: ServingTerm) -> None:
-        serving_term.instance.copies.tell = self._tell_defined
+        copies, calls = serving_term.instance.copies, self._peering.calls
+        copies.tell = self._tell_defined
+        loans = serving_term.instance.catalog.locks.loans
+        loans.recall_from = lambda node, table: copies.obeyed(node, calls.to(node, RECALL, table))
         self._sessions.serve(serving_term.instance)
         store = serving_term.store
         if isinstance(store, Store):

@@ -14,7 +14,7 @@ from shardforge.copies import PIECE
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
 from shardforge.server.begun import Begun
-from shardforge.sql.remote.messages import STEP_DECODER, Step, pack_answer
+from shardforge.sql.remote.messages import STEP_DECODER, Step, decode_numbers, pack_answer
 from shardforge.sql.remote.service import TransactionService, cancelled_step, ended_session
 from shardforge.turns import DeclinedError, tried
 
@@ -24,6 +24,8 @@ GIVE_UP: Final = "session.give_up"
 """Cancels the step that a session takes now; answered with what became of it."""
 GRANT: Final = "session.grant"
 """Lets a session commit: its process id, and the number of the commit."""
+USE: Final = "session.use"
+"""Locks tables that a session has used while they were lent, whatever step it takes meanwhile."""
 CANCEL: Final = "session.cancel"
 """Cancels the statement that a node runs for a session, whose process id and secret it gives."""
 ID_BYTES: Final = 4
@@ -70,10 +72,15 @@ class Steps:
         self._service(node, body[:ID_BYTES]).on_permit(int.from_bytes(body[ID_BYTES:], "big"))
         return b""
 
+    def use(self, node: NodeId, body: bytes) -> bytes:
+        """Lock the tables that a session names."""
+        self._service(node, body[:ID_BYTES]).use(decode_numbers(body[ID_BYTES:]))
+        return b""
+
     @property
     def handlers(self) -> dict[str, CallHandler]:
         """Who answers which call."""
-        return {STEP: self.take, GIVE_UP: self.give_up, GRANT: self.grant}
+        return {STEP: self.take, GIVE_UP: self.give_up, GRANT: self.grant, USE: self.use}
 
     async def give_up(self, node: NodeId, body: bytes) -> bytes:
         """Cancel a step. Raises what it raises, and QueryError 57014 when that had an effect."""

@@ -19,7 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.packing import packed
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
-from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP
+from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP, USE
 from shardforge.sql.remote.messages import (
     Encoded,
     News,
@@ -321,6 +321,10 @@ class Upstream(asyncio.Protocol):
         if not self.lost:
             self._told = self._call(STEP, self._number() + encode(step), inf)
             self._told.add_done_callback(_forget)
+
+    def use(self, tables: list[int]) -> asyncio.Future[bytes]:
+        """See `Leader`."""
+        return self._call(USE, self._number() + encode(tables), GIVE_UP_SECONDS)
 
     async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         """See `Leader`. Cancelled, it has the leader's work cancelled too, and ends when that has ended."""

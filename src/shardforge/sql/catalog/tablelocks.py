@@ -20,6 +20,7 @@ from typing import Final
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import TxnId
+from shardforge.sql.catalog.loans import Loans
 
 
 class TableLockMode(enum.IntEnum):
@@ -134,6 +135,12 @@ class TableLocks:
         self._waiting: dict[TxnId, LockOwner] = {}
         self.row_blockers: Callable[[TxnId], Iterable[TxnId]] = lambda txn: ()
         """Whom a transaction waits for at a row lock."""
+        self.loans = Loans()
+
+    def is_open_to_writers(self, table: int) -> bool:
+        """Whether nobody holds, or waits for, a lock that keeps writers out."""
+        state = self._tables.get(table)
+        return state is None or not (state.queue or state.granted & _CONFLICT_BITS[_M.ROW_EXCLUSIVE])
 
     def holds(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether the owner already has this mode (or ACCESS EXCLUSIVE, which covers all)."""
@@ -183,6 +190,8 @@ class TableLocks:
 
         Raises: 55P03 with `nowait` or after `timeout_ms` (0: no limit); 40P01 when waiting would never end.
         """
+        if table in self.loans and mode in CONFLICTS[_M.ROW_EXCLUSIVE]:
+            await self.loans.recall(table)
         if self.try_acquire(owner, table, mode):
             return
         if nowait:

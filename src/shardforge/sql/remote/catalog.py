@@ -6,6 +6,8 @@ asks for what has changed.
 
 from __future__ import annotations
 
+from asyncio import Future
+
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.snapshot import Change, Descriptor
@@ -23,6 +25,9 @@ class _Nobody:
         raise AssertionError("sessions ask")
 
     def tell(self, step: Step) -> None:
+        raise AssertionError("sessions ask")
+
+    def use(self, tables: list[int]) -> Future[bytes]:
         raise AssertionError("sessions ask")
 
 

@@ -114,8 +114,28 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=14):
     began_us: int = 0
 
 
+class Borrow(msgspec.Struct, frozen=True, array_like=True, tag=15):
+    """Take what the step carries, and lend tables to the session (`loans`). Answered with whether they are lent."""
+
+    tables: Sequence[int]
+
+
 Request: TypeAlias = (
-    Newest | Read | Scan | More | Lock | Draw | Reserve | Define | Hold | Commit | Rollback | Leave | Fail | Resume
+    Newest
+    | Read
+    | Scan
+    | More
+    | Lock
+    | Draw
+    | Reserve
+    | Define
+    | Hold
+    | Commit
+    | Rollback
+    | Leave
+    | Fail
+    | Resume
+    | Borrow
 )
 
 
@@ -136,7 +156,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     text: str = ""
     """The statement that begins."""
     late: Sequence[int] = ()
-    """As `tables`, for statements that have run already, without asking for anything."""
+    """As `tables`, for statements that have run already, as these were lent."""
     late_since: int = 0
     """Position of the catalog that the first of those was bound to."""
 

@@ -23,6 +23,7 @@ from shardforge.sql.remote.messages import (
     IN_BLOCK,
     STALE,
     STEP_DECODER,
+    Borrow,
     Commit,
     Define,
     Definition,
@@ -104,6 +105,7 @@ class TransactionService:
     def close(self) -> None:
         """The connection has ended."""
         self._session.instance.copies.remove(self._node, self)
+        self._session.instance.catalog.locks.loans.forget(self)
 
     # ---- what the other node is told -------------------------------------------------------------
 
@@ -166,6 +168,10 @@ class TransactionService:
         return ending or not session.coordinator.serves()
 
     # ---- what it asks ----------------------------------------------------------------------------
+
+    def use(self, tables: Sequence[int]) -> None:
+        """Lock tables that were lent until now. If that fails, the writes bring the locks."""
+        self._lock_tables_now(tables)
 
     def lock_now(self, step: Step) -> bytes | None:
         """Take a step that begins a statement by locking a row, if it need not wait. None: `take` takes it."""
@@ -252,6 +258,10 @@ class TransactionService:
             if request.queried:
                 self._session.transaction()
             return encode(True)
+        if isinstance(request, Borrow):
+            locks = self._session.instance.catalog.locks
+            may = all(locks.is_open_to_writers(table) for table in request.tables)
+            return encode(may and locks.loans.lend(request.tables, self, self._node))
         if isinstance(request, Commit):
             self._taken = None, 0
             await self._end_scans()
@@ -291,7 +301,7 @@ class TransactionService:
         """
         session, flags = self._session, step.flags
         self._begin(step)
-        if not step.writes and not flags & FIRST:
+        if not (step.writes or step.late or flags & FIRST):
             return True
         if step.late:
             await self._confirm(step.late, step.late_since)

@@ -100,6 +100,9 @@ class RemoteSession(Session):
         """Whether a statement was not run for want of one."""
         self.behind = False
         """Whether the copy of the catalog is known to be older than the leader's."""
+        self._lent: set[int] = set()
+        """Tables that it may use without asking (`loans`)."""
+        self._recalls = 0
         self.next_runs: Callable[[Prepared], Iterator[Sequence[Any]]] | None = None
         """The parameters of the runs of the same statement that the client has asked for already, if any."""
 
@@ -291,7 +294,7 @@ class RemoteSession(Session):
         if self.index is None or not reads:
             self._prepare_step()
             outcome = None
-            if draws_keys(prepared):
+            if draws_keys(prepared) and self._has_borrowed(prepared):
                 self._remote_transaction().use_late(prepared.locks)
                 outcome = super().run_now(prepared, params)
             elif self._transaction is not None and self._transaction.writes.values:
@@ -352,15 +355,28 @@ class RemoteSession(Session):
         return self._remote_transaction().has_locked(prepared.locks)
 
     async def made_ready(self, prepared: Prepared, transaction: Transaction) -> Prepared:
-        """The statement; its tables are locked with its first step."""
+        """The statement; its tables are locked with its first step. One that may take no step borrows them."""
         if self.read_only:
             read_only.refuse_writes(prepared)
         remote = self._remote_transaction()
-        if draws_keys(prepared):
+        if draws_keys(prepared) and self._has_borrowed(prepared):
             remote.use_late(prepared.locks)
-        else:
-            remote.use(prepared.locks)
+        elif remote.use(prepared.locks) and draws_keys(prepared):
+            recalls = self._recalls
+            if await remote.borrow(prepared.locks) and recalls == self._recalls:  # a recall may overtake the answer
+                self._lent.update([table for table, _, _ in prepared.locks])
         return prepared
+
+    def _has_borrowed(self, prepared: Prepared) -> bool:
+        lent = self._lent
+        return all(use.table in lent for use in prepared.locks)
+
+    def give_back(self, table: int) -> asyncio.Future[bytes] | None:
+        """The table is lent no more. If the transaction has used it, the leader's answer to the lock."""
+        self._lent.discard(table)
+        self._recalls += 1
+        transaction = self._transaction
+        return transaction.lock_late(table) if isinstance(transaction, RemoteTransaction) else None
 
     # ---- ending ----------------------------------------------------------------------------------
 
@@ -423,7 +439,7 @@ class RemoteSession(Session):
         transaction, self._transaction = self._transaction, None
         known = False
         if isinstance(transaction, RemoteTransaction):
-            known = transaction.known
+            known = transaction.holds_any
             transaction.abandon()
         if known or self.in_block:
             self._remote.leader.tell(Step(Fail(), flags=IN_BLOCK if self.in_block else 0))
@@ -438,3 +454,10 @@ class RemoteSession(Session):
         if isinstance(transaction, RemoteTransaction):
             transaction.abandon()
         self.instance.remove(self)
+
+
+async def give_back(instance: Instance, table: int) -> None:
+    """End the loans of a table to a node's sessions; return when the leader has the locks that they need."""
+    asked = [session.give_back(table) for session in instance.sessions.values() if isinstance(session, RemoteSession)]
+    # An error says that a session has ended at the leader, and needs no lock.
+    await asyncio.gather(*[answer for answer in asked if answer is not None], return_exceptions=True)

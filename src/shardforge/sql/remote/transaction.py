@@ -6,7 +6,7 @@ writes in it, at a statement that runs there, and at the commit. They stay here 
 
 from __future__ import annotations
 
-from asyncio import CancelledError
+from asyncio import CancelledError, Future
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
@@ -26,6 +26,7 @@ from shardforge.sql.remote.messages import (
     ROWS_DECODER,
     TRUTH_DECODER,
     VALUES_DECODER,
+    Borrow,
     Commit,
     Encoded,
     Hold,
@@ -91,6 +92,10 @@ class Leader(Protocol):
 
     def tell(self, step: Step) -> None:
         """A step that is not answered."""
+        ...
+
+    def use(self, tables: list[int]) -> Future[bytes]:
+        """Have tables locked that were lent, each followed by its mode: behind the steps so far, before the next."""
         ...
 
 
@@ -168,6 +173,8 @@ class RemoteTransaction(Transaction):
         self._late: list[int] = []
         """Tables that its statements have used, and that the leader does not know of yet."""
         self._late_since = 0
+        self._used = False
+        """Whether the leader has locked some of them, maybe without knowing of the transaction."""
         self.is_whole = True
         """Whether all that it has written is here."""
         self._untold: dict[bytes, bool] = {}
@@ -195,8 +202,13 @@ class RemoteTransaction(Transaction):
 
     @property
     def has_untold(self) -> bool:
-        """Whether it has written what the leader does not know of."""
-        return bool(self._untold)
+        """Whether it has written, or used tables, without the leader's knowing."""
+        return bool(self._untold or self._late)
+
+    @property
+    def holds_any(self) -> bool:
+        """Whether the leader has to hear of its end."""
+        return self.known or self._used
 
     def begin_statement(self) -> None:
         """The next step is the first of a statement."""
@@ -218,12 +230,24 @@ class RemoteTransaction(Transaction):
         return len(self._wanted) > before
 
     def use_late(self, uses: Sequence[TableUse]) -> None:
-        """The statement uses tables and has nothing to ask: they are locked with the writes, if they are as now."""
+        """The statement uses tables that are lent: they are locked with the writes, or when they are recalled."""
         if not self._late:
             self._late_since = self._remote.position
         self.use(uses)
         self._late += self._wanted
         self._wanted = []
+
+    async def borrow(self, uses: Sequence[TableUse]) -> bool:
+        """Have the tables locked that it is to `use`; whether they are lent to the session from now on."""
+        lent: bool = await self._ask(Borrow([table for table, _, _ in uses]), TRUTH_DECODER)
+        return lent
+
+    def lock_late(self, table: int) -> Future[bytes] | None:
+        """Have the leader lock what it has used late, if the table is among that."""
+        if not self._open or table not in self._late[::2]:
+            return None
+        self._used = True
+        return self._remote.leader.use(self._late)
 
     def _step(self, request: messages.Request, *, written: bool) -> Step:
         remote, flags = self._remote, IN_BLOCK if self._remote.in_block else 0
@@ -234,7 +258,7 @@ class RemoteTransaction(Transaction):
         began_us = 0
         if not self.known:
             began_us = self.began_us = remote.began_us
-        late = self._late if writes else ()
+        late = self._late if written else ()
         since = self._late_since
         step = Step(request, remote.position, flags, self._wanted, writes, began_us, text, late, since)
         if late:
@@ -408,7 +432,7 @@ class RemoteTransaction(Transaction):
         assert self._open, "the transaction has ended"
         self._open = self._begins = False
         if not self.changes and self.isolation is Isolation.READ_COMMITTED:
-            if self.known:
+            if self.holds_any:
                 self._remote.leader.tell(Step(Leave()))
             self.committed = True
             return
@@ -431,7 +455,7 @@ class RemoteTransaction(Transaction):
         if self._open:
             self._open = False
             self.writes.forget()
-            if self.known:
+            if self.holds_any:
                 with suppress(LeaderLostError):  # the transaction has ended with its leader
                     await self._remote.leader.ask(Step(Rollback()))
 

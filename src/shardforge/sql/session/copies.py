@@ -44,12 +44,13 @@ class Copies:
 
     async def announce(self, term: int, position: int) -> None:
         """Return when nobody uses an older catalog any more."""
-        await asyncio.gather(*[self._announce(node, term, position) for node in self._sessions])
+        await asyncio.gather(*[self.obeyed(node, self.tell(node, term, position)) for node in self._sessions])
 
-    async def _announce(self, node: NodeId, term: int, position: int) -> None:
+    async def obeyed(self, node: NodeId, call: Awaitable[None]) -> None:
+        """Return when a node has answered a call, or has lost its sessions."""
         try:
-            await self.tell(node, term, position)
+            await call
         except DatabaseError as error:
-            log.warning("node %d does not hear of changed definitions, and loses its sessions: %s", node, error)
+            log.warning("node %d does not hear of DDL, and loses its sessions: %s", node, error)
             for hang_up in list(self._sessions.get(node, {}).values()):
                 hang_up()
