@@ -205,6 +205,12 @@ def test_pure_code_does_not_wait() -> None:
     assert not waiting
 
 
+def test_only_tasks_wait_with_a_timeout_of_asyncio() -> None:
+    """From Python 3.12 on, `wait_for` fails outside a task, and statements run in flows."""
+    users = {name_of(file) for file in FILES if "asyncio.wait_for(" in file.read_text(encoding="utf-8")}
+    assert users <= {"cli/backup.py", "node/replica_reads.py", "txn/following.py"}
+
+
 def test_no_unfinished_business() -> None:
     forbidden = re.compile(
         r"NotImplementedError|\bTODO\b|\bFIXME\b|except( Exception)?: *pass|# *type: *ignore$",

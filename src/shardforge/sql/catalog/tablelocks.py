@@ -89,6 +89,10 @@ class _Waiter:
         self.mode = mode
         self.future = future
 
+    def time_out(self) -> None:
+        if not self.future.done():
+            self.future.set_exception(TransactionError("canceling statement due to lock timeout", "55P03"))
+
 
 class _TableState:
     __slots__ = ("counts", "granted", "holders", "queue")
@@ -205,6 +209,9 @@ class TableLocks:
         owner.waiting_for = waiter
         if owner.transaction is not None:
             self._waiting[owner.transaction] = owner
+        timer = None
+        if timeout_ms:  # a connection's flow is no task, which asyncio's timeouts need
+            timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, waiter.time_out)
         try:
             if self._closes_cycle(owner):
                 if any(True for _ in self._conflicting_holders(state, owner, mode)):
@@ -212,10 +219,10 @@ class TableLocks:
                 state.queue.remove(waiter)  # it waits for others that wait, and not for what anybody has
                 state.queue.appendleft(waiter)
                 self._wake(table)
-            await asyncio.wait_for(waiter.future, timeout_ms / 1000 if timeout_ms else None)
-        except TimeoutError:
-            raise TransactionError("canceling statement due to lock timeout", "55P03") from None
+            await waiter.future
         finally:
+            if timer is not None:
+                timer.cancel()
             owner.waiting_for = None
             if owner.transaction is not None:
                 self._waiting.pop(owner.transaction, None)
