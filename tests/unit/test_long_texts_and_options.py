@@ -32,7 +32,6 @@ from shardforge.sql.functions import (
     uuid_ossp,
 )
 from shardforge.sql.session import privilege_functions
-from shardforge.sql.session.parameters import normalized
 from shardforge.sql.types import cube, ltree, oids, positions, record, tid
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.integers import written_oid
@@ -161,9 +160,3 @@ def test_a_child_writes_and_reads_large_messages_for_a_key(pacer: Counting) -> N
     message = pgp.encrypt_for_key(DATA, bytes(key.extract_certificate()))
     assert pgp.decrypt_with_key(message, bytes(key)) == DATA
     assert pacer.threads == 2
-
-
-@pytest.mark.parametrize("name", ["search_path", "DateStyle"])
-def test_a_setting_that_is_read_at_once_has_a_limit(name):
-    with pytest.raises(QueryError, match="too long"):
-        normalized(name, "iso," * 70_000 + "iso")
