@@ -1,10 +1,14 @@
 """What further nodes add: one, two and three of them on this machine, and PostgreSQL, in turn in one run.
 
     python -m bench.scale [--seconds 8] [--rounds 3] [--scale 2] [--clients 24] [--workloads select-only,...]
+        [--processes]
 
 The nodes run as anybody starts them: each has a replica of everything. On few cores the rates cannot tell what more
 cores would give. So each load runs twice: with all clients at the leading node, and with all at the others. From what
 each node's processor takes for a transaction follows how many a second they could do with a core each (`capacity`).
+
+With `--processes`, one machine runs one, two and three processes behind one address, and the busiest of them tells the
+capacity. Two unconnected nodes, each with half of the clients, show the most that a second process could add here.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ import argparse
 import asyncio
 import itertools
 import shutil
+import statistics
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -39,6 +44,8 @@ class Group:
 
     name: str
     members: list[Running]
+    copies: int = 1
+    """So many of the first members have a database of their own."""
     last_constant: int = 0
     """Of the last names that TPC-C was loaded with."""
 
@@ -67,6 +74,27 @@ class Group:
         """Stop all, the first one last."""
         for member in reversed(self.members):
             member.stop()
+
+
+class Machine(Group):
+    """One server of several processes."""
+
+    def measure(self, workload: str, clients: int, seconds: int) -> tuple[float, float]:
+        """Transactions a second, and as many as the busiest process could take part in."""
+        (server,) = self.members
+        before = server.cpu_seconds_each()
+        found, _ = self._costs(workload, self.members, clients, seconds)
+        busiest = max(now - then for now, then in zip(server.cpu_seconds_each(), before, strict=False))
+        return found, found * seconds / busiest
+
+
+class Unconnected(Group):
+    """Nodes that know nothing of one another."""
+
+    def measure(self, workload: str, clients: int, seconds: int) -> tuple[float, float]:
+        """Transactions a second of all, and their capacity with a core each."""
+        found, costs = self._costs(workload, self.members, clients, seconds)
+        return found, 1 / max(costs)
 
 
 def capacity(own: float, passed_on: float, following: float, remote: float, others: int) -> float:
@@ -119,9 +147,19 @@ def started(nodes: int) -> Group:
     return group
 
 
+def machines(groups: list[Group]) -> None:
+    """Add machines of one, two and three processes, and two unconnected nodes."""
+    for count in NODES:
+        server = start_shardforge(settings={"SHARDFORGE_CLUSTER_PROCESSES": str(count)})
+        groups.append(Machine(f"{count} processes" if count > 1 else "1 process", [server]))
+    groups.append(apart := Unconnected("2 unconnected", [], copies=2))
+    for _ in range(apart.copies):
+        apart.members.append(start_shardforge())
+
+
 def replicated(group: Group) -> None:
     """Return when each node has a replica of every shard."""
-    everyone = list(range(1, len(group.members) + 1))
+    everyone = sorted(node["id"] for node in status_of(group.members[0])["nodes"])
     await_holds(
         f"{group.name}, a replica on each",
         lambda: all(
@@ -139,6 +177,7 @@ def main() -> None:
     parser.add_argument("--scale", type=int, default=2)
     parser.add_argument("--clients", type=int, default=24, help="of all nodes together")
     parser.add_argument("--workloads", default=",".join([*WORKLOADS, "tpc-c"]))
+    parser.add_argument("--processes", action="store_true", help="processes of one machine, not nodes")
     options = parser.parse_args()
     if shutil.which("pgbench") is None:
         sys.exit("pgbench is needed (Debian: postgresql-contrib)")
@@ -149,21 +188,31 @@ def main() -> None:
             print("PostgreSQL's server programs are not installed: left out")
         else:
             groups.append(Group("PostgreSQL", [start_postgres()]))
-        groups += [started(nodes) for nodes in NODES]
+        one = len(groups)
+        if options.processes:
+            machines(groups)
+        else:
+            groups += [started(nodes) for nodes in NODES]
         report = Report("scale", [group.name for group in groups])
-        report.figures(f"pgbench -i -s {options.scale}, s", [loaded(g.members[0], options.scale) for g in groups])
         for group in groups:
-            if "tpc-c" in workloads:
-                group.last_constant = asyncio.run(_load_tpcc(group.members[0]))
-            if len(group.members) > 1:
-                replicated(group)
+            for member in group.members[: group.copies]:
+                loaded(member, options.scale)
+                if "tpc-c" in workloads:
+                    group.last_constant = asyncio.run(_load_tpcc(member))
+        for group in groups[one:]:
+            replicated(group)
         for workload in workloads:
             rounds = [
                 [group.measure(workload, options.clients, options.seconds) for group in groups]
                 for _ in range(options.rounds)
             ]
             for what, name in enumerate(("tx/s here", "tx/s with a core each")):
-                report.rounds(f"{workload}, {name}", [[figures[what] for figures in one] for one in rounds])
+                rates = [[figures[what] for figures in each] for each in rounds]
+                report.rounds(f"{workload}, {name}", rates)
+                gains = [
+                    statistics.median(each[at] / each[one] for each in rates) for at in range(one + 1, len(groups))
+                ]
+                report.note(f"{workload}, {name}, to one", [round(gain, 2) for gain in gains])
         for group in groups:
             report.note(f"{group.name}: branches = tellers, accounts = history", consistent(group.members[0]))
         report.save()

@@ -59,7 +59,11 @@ class Running:
 
     def cpu_seconds(self) -> float:
         """Processor time that the server and its children have had, those that ended included."""
-        return sum(map(cpu_ticks, self._told("stat"))) / os.sysconf("SC_CLK_TCK")
+        return sum(self.cpu_seconds_each())
+
+    def cpu_seconds_each(self) -> list[float]:
+        """The same of each living child, and last of the server itself."""
+        return [cpu_ticks(stat) / os.sysconf("SC_CLK_TCK") for stat in self._told("stat")]
 
     def _told(self, name: str) -> Iterator[str]:
         """What the kernel tells of the server and of those children that live."""
