@@ -99,8 +99,10 @@ class TransactionService:
         """Whether the transaction had writes that the other node lacks, after the last statement that ran here."""
         self._taken: tuple[WriteBuffer | None, int] = (None, 0)
         """The transaction's writes when the other node had all of them, and how often they had changed."""
-        self._told: tuple[int, int, bool, bool, bool] = (-1, 0, False, False, False)
-        """The settings' version, and the last fields of the last `News`."""
+        self._told: tuple[int, bool, bool, bool] = (-1, False, False, False)
+        """The settings' version, and the truth values of the last `News`."""
+        self._began_us = 0
+        """When the block began, if the other node knows that."""
 
     def close(self) -> None:
         """The connection has ended."""
@@ -118,9 +120,10 @@ class TransactionService:
             session.draws.began_us = 0  # a block has it by now
         settings = session.settings
         began_us = session.transaction_us if session.in_block else 0
-        now = settings.version, began_us, _is_open(session), self._tied, self._wrote
+        known_us, self._began_us = self._began_us, began_us
+        now = settings.version, _is_open(session), self._tied, self._wrote
         draws = session.draws.recorded
-        if now == self._told and not draws:
+        if now == self._told and began_us in (0, known_us) and not draws:
             return b""
         session.draws.recorded = []
         changed: dict[str, str | None] = {}
@@ -138,6 +141,7 @@ class TransactionService:
                 session.user,
                 session.database,
                 changed,
+                began_us,
                 *now[1:],
                 numbers=True,
                 position=catalog.position,
@@ -332,7 +336,7 @@ class TransactionService:
         if flags & IN_BLOCK and not session.in_block:
             session.begin_block()
         if step.began_us:
-            session.transaction_us = step.began_us
+            session.transaction_us = self._began_us = step.began_us
 
     def _is_bound_now(self, step: Step) -> bool:
         """Whether a statement whose tables are locked is bound to the catalog that it sees."""
