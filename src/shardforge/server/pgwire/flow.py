@@ -3,7 +3,7 @@
 An asyncio Task runs each step from the loop's queue, so a statement that needs no waiting would still cost a queue
 hop per message. A `Flow` steps its coroutine at once: when started, when `resume`d by arriving data, and when a
 future that it awaits is done. Code inside awaits futures as usual; it must not ask for the current task
-(`asyncio.timeout`, `TaskGroup`), since there is none.
+(`asyncio.timeout`, `asyncio.wait_for`, `TaskGroup`), since there is none.
 """
 
 from __future__ import annotations
