@@ -247,7 +247,7 @@ def _make_library(folder: Path, library: Path) -> None:
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
     generated = [source for source in main.sources if Path(source).name.startswith("__native")]
-    runtime = [source for source in main.sources if source not in generated]
+    runtime = [_with_modern_throw(source, folder) for source in main.sources if source not in generated]
     passes = _fewer_passes()
     of_doors = [*_linker(), *objects.precompiled("Python.h", [], "")]
     of_modules = [*_compiler(), "-c", *passes, *objects.precompiled(f"__native_internal_{PACKAGE}.h", passes, headers)]
@@ -261,6 +261,19 @@ def _make_library(folder: Path, library: Path) -> None:
         for name, door in made.items():
             shutil.copy(door.result(), _place(library, name))
     objects.forget_others()
+
+
+def _with_modern_throw(source: str, folder: Path) -> str:
+    """A file of mypyc's runtime, or a copy of it that throws an exception into a coroutine as one argument.
+
+    From Python 3.12 on three arguments cause a warning. Where warnings are errors, it would replace each cancellation.
+    """
+    old, text = "(_m, type, value, traceback, NULL)", Path(source).read_text(encoding="utf-8")
+    if old not in text:
+        return source
+    copy = folder / Path(source).name
+    copy.write_text(text.replace(old, "(_m, value, NULL)"), encoding="utf-8")
+    return str(copy)
 
 
 def _place(library: Path, module: str) -> Path:

@@ -21,6 +21,7 @@ import msgspec
 import pytest
 
 import shardforge
+from shardforge.adapters.clock import SystemClock
 from shardforge.telemetry import COMPILED
 from tests.inprocess import run, running_node, session_of
 
@@ -168,6 +169,27 @@ def test_what_was_compiled_runs() -> None:
         origin = importlib.import_module(module).__file__
         assert origin is not None
         assert not origin.endswith(".py"), module
+
+
+def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
+    """From Python 3.12 on, three arguments cause a warning."""
+    thrown = []
+
+    class Awaited:
+        def __await__(self):
+            return self
+
+        def __next__(self):
+            return None
+
+        def throw(self, *error):
+            thrown.append(error)
+
+    monkeypatch.setattr(asyncio, "sleep", lambda _: Awaited())
+    sleeping, cancelled = SystemClock().sleep(1), asyncio.CancelledError()
+    sleeping.send(None)
+    sleeping.throw(cancelled)
+    assert thrown == [(cancelled,)]
 
 
 @pytest.mark.skipif(not COMPILED, reason="not the compiled build")
