@@ -28,7 +28,7 @@ from shardforge.storage.checks import Check
 from shardforge.storage.engine import Engine, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
-from shardforge.turns import in_turns
+from shardforge.turns import in_turns, on_thread
 
 STEP_BYTES = 4 << 20
 """So much is written to the engine at once."""
@@ -269,7 +269,7 @@ class StateMachine:
         self._pins.close()
         self._with.cache_memory.leave(self.cache)
         self._log.close()
-        await self._blocking.run(self.engine.close)
+        await in_turns(on_thread, self.engine.close)  # it may wait for a compaction
 
 
 def _is_large(writes: Sequence[Write]) -> bool:
