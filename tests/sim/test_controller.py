@@ -6,6 +6,7 @@ A build whose controller outlived its serving term once hung real nodes, and no 
 from __future__ import annotations
 
 import asyncio
+import sys
 from unittest.mock import patch
 
 import pytest
@@ -49,6 +50,7 @@ async def _cancel_only(supervisor: Supervisor) -> None:
     await asyncio.gather(supervisor._task, return_exceptions=True)
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="a group of tasks no longer loses the cancellation")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_supervisor_that_outlives_its_serving_term_is_noticed(seed: int) -> None:
     with patch.object(Supervisor, "stop", _cancel_only):

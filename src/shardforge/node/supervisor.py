@@ -112,6 +112,8 @@ class Supervisor:
                 group.create_task(controller.run())
                 group.create_task(splitting.run())
         finally:
+            if self._stopped and self._task is not None:
+                self._task.uncancel()  # from Python 3.13 on, a group that fails meanwhile cancels what follows
             self.controller = None
             await controller.close()
 
