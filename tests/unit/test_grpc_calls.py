@@ -330,7 +330,9 @@ async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: A
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    assert (await client.execute("UPDATE t SET n = n + 1")).rows_affected == 1
+    # Over another connection: gRPC may refuse calls on one whose cancelled calls have not all ended yet.
+    async with connect_async("{}:{}".format(*node.address)) as other:
+        assert (await other.execute("UPDATE t SET n = n + 1")).rows_affected == 1
 
 
 @given_by(check)
