@@ -153,3 +153,12 @@ def serialization_failure(detail: str = "", *, cause: str = "update") -> Transac
         detail=detail,
         hint="The transaction might succeed if retried.",
     )
+
+
+def internal_error(error: BaseException) -> DatabaseError:
+    """What a client is told of a mistake of ours; the log has the rest."""
+    return DatabaseError(
+        f"internal error: {type(error).__name__}: {error}",
+        "XX000",
+        hint="This is a mistake in ShardForge. The node's error.log has the details.",
+    )

@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from typing import cast
 
 from shardforge.endings import followed_by
-from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
+from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.ids import NodeId
 from shardforge.server.begun import PARK
 from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.conversation import TERMINATE, Conversation, internal_error
+from shardforge.server.pgwire.conversation import TERMINATE, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.forwarding import Forwarded, Forwarding
 from shardforge.server.pgwire.remote import RemoteConversation

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from shardforge import turns
 from shardforge.endings import followed_by
-from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
+from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
@@ -86,6 +86,8 @@ class Conversation:
         """What has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
+        self._spent = 0.0
+        """Seconds of its timeout that a statement has used before its Execute."""
         self._kind = "other"
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
@@ -290,7 +292,7 @@ class Conversation:
         """Whether the work for a message succeeds. If not, the client is told why."""
         failure: DatabaseError | None = None
         try:
-            await self._guarded(work)
+            await self._guarded(kind, work)
         except DatabaseError as error:
             failure = error
         if failure is None:
@@ -366,14 +368,15 @@ class Conversation:
             self._asides.ends_batch = True
         await self.session.finish_implicit()
 
-    async def _guarded(self, statement: Awaitable[None]) -> None:
+    async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
         """Run with the statement timeout; a cancellation becomes the error that explains it."""
         connection = self._connection
         timeout_ms = self.session.settings.statement_timeout_ms
-        timer = None
+        timer, begun = None, 0.0
         if timeout_ms:
             reason = QueryError("canceling statement due to statement timeout", "57014")
-            timer = connection.loop.call_later(timeout_ms / 1000, connection.interrupt, reason)
+            begun = connection.loop.time() - self._spent
+            timer = connection.loop.call_at(begun + timeout_ms / 1000, connection.interrupt, reason)
         if self._timeout is not None:
             self._timeout.cancel()
             self._timeout = None
@@ -399,6 +402,7 @@ class Conversation:
             self.running = False
             if timer is not None:
                 timer.cancel()
+                self._spent = connection.loop.time() - begun if kind in (PARSE, BIND) else 0.0
             connection.settle()
 
     def _tell_news(self, *, ran: bool = False) -> None:
@@ -423,7 +427,7 @@ class Conversation:
         self.output.mark_due()
 
     def _ready(self) -> None:
-        session = self.session
+        session, self._spent = self.session, 0.0
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
@@ -546,6 +550,7 @@ class Conversation:
         session.begin_statement(prepared.text)
         if not self._extended.execute_now(portal, rows_max):
             return False
+        self._spent = 0.0
         self._log.done(session, prepared.kind, perf_counter() - begun)
         return True
 
@@ -584,12 +589,3 @@ class Conversation:
             self._service.close()
             await self._connection.sessions.steps.remove(node, self.session.process_id)
         await followed_by(self.session.close(), self._extended.end_transaction)
-
-
-def internal_error(error: BaseException) -> DatabaseError:
-    """What a client is told of a mistake of ours; the log has the rest."""
-    return DatabaseError(
-        f"internal error: {type(error).__name__}: {error}",
-        "XX000",
-        hint="This is a mistake in ShardForge. The node's error.log has the details.",
-    )
