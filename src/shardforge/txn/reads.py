@@ -20,6 +20,7 @@ from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
+from shardforge.turns import each
 from shardforge.txn.participant import Participant
 from shardforge.txn.remote_filter import RemoteFilter
 
@@ -343,7 +344,7 @@ def _merge(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Both sources in order; where both have a key the overlay wins, and None hides it."""
     row = next(rows, None)
-    for key, value in overlay:
+    for key, value in each(overlay):  # all of them may hide rows, so that nothing is yielded
         while row is not None and (row[0] > key if reverse else row[0] < key):
             yield row
             row = next(rows, None)
