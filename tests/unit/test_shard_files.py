@@ -15,6 +15,8 @@ from shardforge.shard.files import DiskFiles
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
+from shardforge.storage.engine_folders import moved
+from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
@@ -276,3 +278,18 @@ def test_files_that_are_compacted_during_a_check_are_no_damage(tmp_path: Path) -
     engine.close()
     log.close()
     directory.close()
+
+
+def test_a_folder_is_moved_while_obsolete_files_are_removed_from_it(tmp_path: Path) -> None:
+    source = tmp_path / "data.1"
+    source.mkdir()
+    for name in ("CURRENT", "000004.log"):
+        (source / name).write_bytes(b"x")
+
+    class Purged(OsFiles):
+        def read(self, path: Path) -> bytes:
+            (source / "000004.log").unlink(missing_ok=True)
+            return super().read(path)
+
+    moved(Purged(), source, tmp_path / "data.2")
+    assert [file.name for file in (tmp_path / "data.2").iterdir()] == ["CURRENT"]

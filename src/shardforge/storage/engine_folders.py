@@ -65,10 +65,14 @@ def moved(files: Files, source: Path, target: Path) -> None:
     """
     target.mkdir(mode=0o700)
     for file in source.iterdir():
-        if file.suffix == ".sst":
-            os.link(file, target / file.name)
-        elif not file.name.startswith(_UNSHARED):
-            write_whole(files, target / file.name, files.read(file))
+        try:
+            if file.suffix == ".sst":
+                os.link(file, target / file.name)
+            elif not file.name.startswith(_UNSHARED):
+                write_whole(files, target / file.name, files.read(file))
+        except FileNotFoundError:
+            if file.exists():  # else it is obsolete: RocksDB removes such files as long as the engine has readers
+                raise
     files.sync_folder(target)
     files.sync_folder(target.parent)
 

@@ -43,7 +43,7 @@ def link(database: rocksdict.Rdict, path: Path) -> None:
 
 
 def close(database: rocksdict.Rdict) -> None:
-    """Flush and close. No file changes afterwards, even while readers keep the instance alive. Blocks."""
+    """Flush and close. If readers keep the instance alive, it may still remove obsolete files. Blocks."""
     with contextlib.suppress(Exception):  # the shard's log has what could not be flushed
         database.flush(wait=True)
     database.cancel_all_background(False)
