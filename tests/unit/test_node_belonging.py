@@ -39,6 +39,8 @@ async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monke
     monkeypatch.setattr("shardforge.node.belonging.UNASKED_SECONDS", 0.2)
     monkeypatch.setattr("shardforge.node.belonging.LOOK_SECONDS", 0.05)
     monkeypatch.setattr("shardforge.node.controller.SILENT_SECONDS", 0.5)
+    # A healthy node is heard once a round: with rounds as long as the silence, it would count as silent too.
+    monkeypatch.setattr("shardforge.node.controller.ROUND_SECONDS", 0.05)
 
     lost = three.nodes[(await three.serving()).id % 3 + 1]
     ends = {n: asyncio.ensure_future(node.dismissed()) for n, node in three.nodes.items()}
