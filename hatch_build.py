@@ -30,7 +30,7 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "copies keys telemetry turns",
+    "": "copies keys keytables telemetry turns",
     "adapters": "blocking clock pacing",
     "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
@@ -49,8 +49,8 @@ COMPILED: Final = {
     "sql.types": "integers",
     "storage": "mvcc newest_cache rocksdb rocksdb_memory rocksdb_snapshot rowcodec wal wal_format wal_index",
     "txn": (
-        "commit coordinator deadlock followed following lease locks oracle participant replica_store "
-        "snapshots standby timestamps transaction waits writes"
+        "commit commit_part coordinator deadlock followed following lease locks oracle participant "
+        "replica_store snapshots standby timestamps transaction waits writes"
     ),
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""

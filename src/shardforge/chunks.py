@@ -121,6 +121,14 @@ class Pile(list[T]):
         bury(self)
 
 
+def plain_pile(items: Iterable[T] = ()) -> Pile[T]:
+    """A pile of what is in no cycle, such as keys. The garbage collector never looks through it, however it grows."""
+    pile: Pile[T] = Pile()
+    hide(pile)
+    pile.extend(items)
+    return pile
+
+
 def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
     for chunk in chunks:
         yield chunk

@@ -9,9 +9,9 @@ whoever fills one asks for room now and then, and gets many small dictionaries i
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, MutableMapping
-from functools import cache
 from itertools import chain, islice
 from math import log2
+from sys import getsizeof
 from typing import Any, Final, TypeVar
 
 from shardforge.chunks import Pile
@@ -25,49 +25,47 @@ KEYS_MAX: Final = 80_000
 PARTS: Final = 256
 SLOTS: Final = 16_381
 """A prime, because the hash of an integer is the integer."""
-
-
-@cache
-def _owners() -> list[int]:
-    """The part of each slot. The last part has twice as many slots as the first, so they are full one after another."""
-    return [int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOTS)]
+ENTRY_BYTES: Final = 50
+"""About what a dictionary takes for a key."""
+OWNERS: Final = bytes(int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOTS))
+"""The part of each slot. The last part has twice as many slots as the first, so they are full one after another."""
 
 
 class Divided(MutableMapping[K, V]):
     """Dictionaries among which keys are divided by their hashes."""
 
-    __slots__ = ("_parts", "_slots")
+    __slots__ = ("parts",)
 
     def __init__(self, items: Collection[tuple[K, V]]) -> None:
-        self._parts: list[dict[K, V]] = [{} for _ in range(PARTS)]
-        self._slots = [self._parts[owner] for owner in _owners()]
+        self.parts: list[dict[K, V]] = [{} for _ in range(PARTS)]
         for key, value in each(items):
             self[key] = value
 
     def __del__(self) -> None:
-        bury(self._parts.copy(), weight=len(self) // PARTS + 1)  # a copy: an iterator may still go over the list
+        weight = getsizeof(self.parts[-1]) // ENTRY_BYTES  # not its length: the places of removed keys take time too
+        bury(self.parts.copy(), weight)  # a copy: an iterator may still go over the list
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self.parts))
 
     def __contains__(self, key: object) -> bool:
-        return key in self._slots[hash(key) % SLOTS]
+        return key in self.parts[OWNERS[hash(key) % SLOTS]]
 
     def __getitem__(self, key: K) -> V:
-        return self._slots[hash(key) % SLOTS][key]
+        return self.parts[OWNERS[hash(key) % SLOTS]][key]
 
     def get(self, key: K, default: Any = None) -> Any:
         """As a dictionary's."""
-        return self._slots[hash(key) % SLOTS].get(key, default)
+        return self.parts[OWNERS[hash(key) % SLOTS]].get(key, default)
 
     def __setitem__(self, key: K, value: V) -> None:
-        self._slots[hash(key) % SLOTS][key] = value
+        self.parts[OWNERS[hash(key) % SLOTS]][key] = value
 
     def __delitem__(self, key: K) -> None:
-        del self._slots[hash(key) % SLOTS][key]
+        del self.parts[OWNERS[hash(key) % SLOTS]][key]
 
     def __iter__(self) -> Iterator[K]:
-        return chain.from_iterable(map(each, self._parts))
+        return chain.from_iterable(map(each, self.parts))
 
 
 def roomy(table: MutableMapping[K, V]) -> MutableMapping[K, V]:

@@ -437,7 +437,7 @@ def locks_exclude_nobody(monkeypatch):
 
 def _add_without_exclusion(self, commit):
     self.commits[commit.txn] = commit
-    self.by_key.update(dict.fromkeys(commit.keys, commit))
+    self.by_key.set_all(commit.keys, commit)
     return True
 
 

@@ -74,7 +74,7 @@ def test_what_is_undone_is_given_back() -> None:
         writes.set(b"b", bytes(GRANT_BYTES))
         writes.undo_to(position)
         assert memory.used == 0
-    assert writes.values == {b"a": b"kept"}
+    assert dict(writes.values.items()) == {b"a": b"kept"}
 
 
 def test_large_values_count_whole_and_what_is_written_again_counts_once() -> None:

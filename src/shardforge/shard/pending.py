@@ -20,6 +20,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 
 from shardforge.ids import Timestamp, TxnId
+from shardforge.keytables import KeyTable
 
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 
@@ -92,6 +93,14 @@ class PendingCommit:
         keys = self.sorted_keys()
         return keys[bisect_left(keys, start) : bisect_left(keys, end)]
 
+    def narrowed(self, start: bytes, end: bytes, count: int, *, reverse: bool) -> tuple[bytes, bytes]:
+        """The first part of [start, end), or the last, that has at most so many of the keys."""
+        keys = self.sorted_keys()
+        first, behind = bisect_left(keys, start), bisect_left(keys, end)
+        if behind - first <= count:
+            return start, end
+        return (keys[behind - count], end) if reverse else (start, keys[first + count])
+
     def sorted_keys(self) -> list[bytes]:
         """The keys in order; sorted when first asked for."""
         if self._sorted is None:
@@ -122,7 +131,7 @@ class Pending:
     __slots__ = ("by_key", "commits")
 
     def __init__(self) -> None:
-        self.by_key: dict[bytes, PendingCommit] = {}
+        self.by_key: KeyTable[PendingCommit] = KeyTable()
         """The newest pending commit of each key; older, committed ones hang below it."""
         self.commits: dict[TxnId, PendingCommit] = {}
 
@@ -154,7 +163,7 @@ class Pending:
         if self.commits.get(commit.txn) is not commit:
             return False
         by_key = self.by_key
-        if by_key and not by_key.keys().isdisjoint(keys):
+        if by_key.has_any(keys):
             below = {key: by_key[key] for key in keys if key in by_key}
             others = {other.txn: other for other in below.values()}
             if not all(other.committed for other in others.values()):
@@ -166,8 +175,7 @@ class Pending:
                 commit.below.update(below)
             else:
                 commit.below = below
-        for key in keys:
-            by_key[key] = commit
+        by_key.set_all(keys, commit)
         return True
 
     def remove(self, commit: PendingCommit) -> None:

@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from shardforge.keytables import KEYS_MAX, KeyTable
+
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). Timestamp 0 with None: the key has no version."""
 
@@ -48,15 +50,19 @@ class CacheMemory:
     def turn(self) -> None:
         """The young generations are full."""
         self.filled = 0
-        self._doomed += [cache.old for cache in self._caches if cache.old]
         for cache in self._caches:
-            cache.old, cache.young = cache.young, {}
+            self._doom(cache.old)
+            cache.old, cache.young = cache.young, KeyTable()
 
     def forget(self, cache: NewestCache) -> None:
         """Doom all that a cache holds. What its young entries have filled is taken for what as many others have."""
         if cache.young:
             self.filled -= self.filled * len(cache.young) // sum([len(each.young) for each in self._caches])
-        self._doomed += [entries for entries in (cache.young, cache.old) if entries]
+        self._doom(cache.young)
+        self._doom(cache.old)
+
+    def _doom(self, entries: KeyTable[Entry]) -> None:
+        self._doomed += [part for part in entries.parts() if part]
 
     def bury(self) -> None:
         """Free some of what is doomed, faster than entries are added."""
@@ -81,8 +87,8 @@ class NewestCache:
     __slots__ = ("_memory", "old", "writes", "young")
 
     def __init__(self, memory: CacheMemory) -> None:
-        self.young: dict[bytes, Entry] = {}
-        self.old: dict[bytes, Entry] = {}
+        self.young: KeyTable[Entry] = KeyTable()
+        self.old: KeyTable[Entry] = KeyTable()
         self._memory = memory
         self.writes = 0
         """Versions applied so far; names the state that a `fill` was read from."""
@@ -92,7 +98,7 @@ class NewestCache:
         """The newest version of `key`; None if it must be read from the engine."""
         entry = self.young.get(key)
         if entry is None:
-            entry = self.old.pop(key, None)
+            entry = self.old.pop(key)
             if entry is not None:
                 self._add(key, entry)
         return entry
@@ -100,7 +106,7 @@ class NewestCache:
     def wrote(self, key: bytes, timestamp: int, value: bytes | None) -> None:
         """A version was applied: it is the newest, unless a newer one is known."""
         self.writes += 1
-        known = self.young.get(key) or self.old.pop(key, None)
+        known = self.young.get(key) or self.old.pop(key)
         if known is None or timestamp >= known[0]:
             self._add(key, (timestamp, value))
         else:
@@ -109,31 +115,34 @@ class NewestCache:
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:
         """Remember what the engine had when `writes` was `as_of`; ignored if versions came since."""
         if as_of == self.writes and key not in self.young:
-            self.old.pop(key, None)
+            self.old.pop(key)
             self._add(key, entry)
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """These keys have newer versions than are known here."""
         self.writes += 1
         for key in keys:
-            entry = self.young.pop(key, None)
+            entry = self.young.pop(key)
             if entry is not None:
                 self._memory.filled -= _size(key, entry)
-            self.old.pop(key, None)
+            self.old.pop(key)
 
     def move(self, start: bytes, other: NewestCache) -> None:
         """Hand the keys from `start` on to another replica's cache: the shard was split there."""
         assert other._memory is self._memory, "caches of one node"
+        if len(self) > KEYS_MAX:  # to look at them all would hold up the event loop
+            self.clear()
         for mine, theirs in ((self.old, other.old), (self.young, other.young)):
             for key in [key for key in mine if key >= start]:
-                theirs[key] = mine.pop(key)
+                theirs[key] = mine[key]
+                del mine[key]
         self.writes += 1
 
     def clear(self) -> None:
         """Forget everything: the engine was replaced, or its span cut."""
         self._memory.forget(self)
-        self.young = {}
-        self.old = {}
+        self.young = KeyTable()
+        self.old = KeyTable()
         self.writes += 1
 
     def __len__(self) -> int:

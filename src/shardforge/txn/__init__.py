@@ -16,7 +16,7 @@ R5  The record at the anchor key decides whether a transaction is committed. It 
 R6  A new leader answers only after an entry of its own term is applied.
 
     a transaction     transaction  writes  reads  spans  streamed (large ones)  locks  waits  deadlock
-    COMMIT            commit  commit_keys  resolver (what a crash left)  oracle, timestamps
+    COMMIT            commit, commit_part  commit_keys  resolver (what a crash left)  oracle, timestamps
     shards            participant (one shard)  store (all of them)  shardmap  splitting  merging  moving  fences
     the past          snapshots  garbage  closed  standby, following, followed (reads on other nodes)  feed
 """

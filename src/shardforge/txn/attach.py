@@ -9,18 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
+from itertools import chain
 
+from shardforge.chunks import plain_pile
 from shardforge.errors import ConsensusError
+from shardforge.hashtables import distinct
 from shardforge.ports import Blocking
 from shardforge.shard.command import Begin, Collect, Intent, Outcome, Seal, decode_intent, file_name
-from shardforge.shard.pending import PendingCommit
+from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sorted_files import read_pairs
+from shardforge.turns import each, in_turns
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intents_in
 
@@ -127,7 +131,19 @@ async def recover_commits(participant: Participant, blocking: Blocking) -> None:
         if seen % INTENTS_A_TURN == 0:
             await asyncio.sleep(0)
     for txn, keys in in_files.items():
-        by_txn[txn].keys = list(dict.fromkeys((*by_txn[txn].keys, *keys)))
+        by_txn[txn].keys = await in_turns(_with_files, by_txn[txn].keys, keys)
     for commit in by_txn.values():
-        added = participant.pending.add(commit)
-        assert added, "a key has one intent"
+        await _add(participant.pending, commit)
+
+
+def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[bytes]:
+    return distinct(plain_pile(chain(each(intents), each(in_files))))
+
+
+async def _add(pending: Pending, commit: PendingCommit) -> None:
+    pending.open(commit)
+    for start in range(0, len(commit.keys), INTENTS_A_TURN):
+        if start:
+            await asyncio.sleep(0)
+        added = pending.extend(commit, commit.keys[start : start + INTENTS_A_TURN])
+        assert added or pending.commits.get(commit.txn) is not commit, "a key has one intent"

@@ -24,24 +24,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from operator import itemgetter
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import Pile, in_order
+from shardforge.chunks import plain_pile
 from shardforge.errors import ConsensusError, TransactionError, serialization_failure
 from shardforge.ids import META_SHARD, Timestamp
+from shardforge.keytables import KEYS_MAX
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
-from shardforge.shard.pending import PendingCommit
-from shardforge.shard.weights import COMMAND_BYTES_MAX, chunks, fits_one_command, largest_value
+from shardforge.shard.pending import Pending, PendingCommit
+from shardforge.shard.weights import fits_one_command
 from shardforge.storage.damage import DamageError
-from shardforge.turns import each, in_turns
+from shardforge.turns import in_turns
+from shardforge.txn.commit_part import CommitPart
 from shardforge.txn.loaded import link, reserve, stage
 from shardforge.txn.participant import PLACE_BYTES, Participant
 from shardforge.txn.resolution import Resolution, unresolved_gone
 from shardforge.txn.rows import HeldLock
-from shardforge.txn.streamed import PIECES_UNDER_WAY, Streamed
+from shardforge.txn.streamed import PIECES_UNDER_WAY, Streamed, keys_of
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.validation import validate_reads
 
@@ -49,56 +50,6 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
 
 _log = logging.getLogger("shardforge.txn")
-
-
-class _Part:
-    """What one shard has to do with the commit."""
-
-    __slots__ = (
-        "commit",
-        "loaded",
-        "lost",
-        "participant",
-        "pieces",
-        "places",
-        "prepared",
-        "streamed",
-        "term",
-        "unsent",
-        "values",
-        "writes",
-    )
-
-    def __init__(self, participant: Participant) -> None:
-        self.participant = participant
-        self.writes: list[KeyValue] = []
-        self.pieces: list[Sequence[KeyValue]] = []
-        """The writes as commands take them, where they become intents."""
-        self.unsent: Iterator[Sequence[KeyValue]] = iter(())
-        """Those of them that are not ordered yet."""
-        self.streamed: list[bytes] = []
-        """The keys of what is intents already."""
-        self.loaded: list[bytes] = []
-        """Those of rows that come in files."""
-        self.places: set[bytes] = set()
-        """What they begin with."""
-        self.lost = False
-        """Whether it is the shard's next leader that links the files."""
-        self.values: dict[bytes, bytes | None] = {}
-        """The same by key."""
-        self.term = participant.term
-        self.prepared = False
-        self.commit: PendingCommit | None = None
-
-    def current_commit(self) -> PendingCommit:
-        """The transaction's pending commit: another object if the leader changed and found the intents again."""
-        assert self.commit is not None, "pending commits are set before anything is proposed"
-        return self.participant.pending.commits.get(self.commit.txn, self.commit)
-
-    def cut(self, writes: Sequence[KeyValue]) -> None:
-        """Take these of the writes to be intents."""
-        self.pieces += chunks(writes)
-        self.values.update(writes)
 
 
 def unknown_outcome() -> TransactionError:
@@ -140,7 +91,7 @@ class CommitProcess:
         self._large = transaction.streamed is not None or len(transaction.writes.values) > LARGE
         self._anchor = b""
         self._failed: Outcome | None = None
-        self._parts: list[_Part] = []
+        self._parts: list[CommitPart] = []
         self._fits_record = True
         self._done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
 
@@ -155,8 +106,9 @@ class CommitProcess:
                 self._split(self._transaction.writes.values.items())
                 self._choose_anchor()
                 for part in self._parts:
-                    commit = self._open_commit(part, [key for key, _ in part.writes], None)
-                    self._extend_commit(part, commit.keys)
+                    keys = [key for key, _ in part.writes]
+                    self._open_commit(part, PendingCommit(self._transaction.id, self._transaction.floor, keys))
+                    self._extend_commit(part, keys)
                 for part in self._prepared_parts:
                     part.cut(part.writes)
             if not reserved or self._coordinator.oracle.last >= reserved:
@@ -172,7 +124,11 @@ class CommitProcess:
                 if streamed is not None and streamed.source is not None:
                     await stage(self._coordinator, self._transaction, streamed, self._timestamp)
         except BaseException:
-            self._end(Outcome.REFUSED)
+            if large:
+                self._decided_as(committed=False)
+                self._coordinator.spawn(self._withdraw_large())
+            else:
+                self._end(Outcome.REFUSED)
             raise
         if self._prepared_parts:
             self._prepare()
@@ -200,17 +156,29 @@ class CommitProcess:
             await self._split_streamed(self._transaction.streamed)
         self._choose_anchor()
         for part in self._parts:
-            written = await in_turns(_keys_of, part.writes)
-            ordered = None if part.loaded else await in_turns(_sorted, written, part.streamed)
+            written = await in_turns(keys_of, part.writes)
+            commit = await in_turns(part.large_commit, self._transaction.id, self._transaction.floor, written)
             await unresolved_gone(part.participant, written)
-            keys = self._open_commit(part, written, ordered).keys
+            self._open_commit(part, commit)
+            keys = commit.keys
             for start in range(0, len(keys), STEP):
                 self._extend_commit(part, keys[start : start + STEP])
                 await asyncio.sleep(0)
         for part in self._prepared_parts:
+            if part.streamed or part.loaded or len(part.writes) > KEYS_MAX:
+                part.values = None
             for start in range(0, len(part.writes), STEP):
                 part.cut(part.writes[start : start + STEP])
                 await asyncio.sleep(0)
+
+    async def _withdraw_large(self) -> None:
+        """Nothing was ordered but intents: take the pending commits off, letting others run, and then the locks."""
+        for part in self._parts:
+            if part.commit is not None:
+                pending, commit = part.participant.pending, part.current_commit()
+                await _released(pending, commit, commit.keys)
+                pending.close(commit)
+        self._coordinator.abandon(self._transaction)
 
     def _split(self, writes: Iterable[KeyValue]) -> None:
         """Each write to the part of its shard."""
@@ -221,7 +189,9 @@ class CommitProcess:
             shard = participant.replica.id
             part = parts.get(shard)
             if part is None:
-                part = parts[shard] = _Part(participant)
+                part = parts[shard] = CommitPart(participant)
+                if self._large:
+                    part.writes = plain_pile()
                 self._parts.append(part)
             part.writes.append(write)
 
@@ -233,11 +203,11 @@ class CommitProcess:
             if participant.term != term:
                 raise serialization_failure()
             if participant not in parts:
-                parts[participant] = _Part(participant)
+                parts[participant] = CommitPart(participant)
                 self._parts.append(parts[participant])
-            parts[participant].streamed, parts[participant].loaded = Pile(), Pile()
+            parts[participant].streamed, parts[participant].loaded = plain_pile(), plain_pile()
         values = self._transaction.writes.values
-        left = iter(streamed.keys)
+        left = iter(streamed.order)
         while portion := list(islice(left, STEP)):
             for key in portion:
                 if key not in values:
@@ -265,28 +235,20 @@ class CommitProcess:
             self._anchor, self._fits_record = streamed.anchor, False
             return
         if len(self._parts) > 1:
-            self._parts.sort(key=lambda part: (largest_value(part.writes) <= COMMAND_BYTES_MAX, -len(part.writes)))
+            self._parts.sort(key=lambda part: (not part.has_large_value(), -len(part.writes)))
         first = self._parts[0].writes
         self._anchor, self._fits_record = first[0][0], fits_one_command(first)
 
-    def _open_commit(self, part: _Part, keys: list[bytes], ordered: list[bytes] | None) -> PendingCommit:
-        """`keys`: of its writes. `ordered`: all its keys in order, where the first scan must not sort so many."""
+    def _open_commit(self, part: CommitPart, commit: PendingCommit) -> None:
         if not part.term:
             raise ConsensusError(f"shard {part.participant.replica.id} has no leader")
-        transaction = self._transaction
-        if part.streamed or part.loaded:
-            if transaction.id in part.participant.pending.commits:  # a leader was lost and came back
-                raise serialization_failure()
-            keys += part.streamed
-        part.commit = commit = PendingCommit(transaction.id, transaction.floor, keys, ordered)
-        if part.loaded:
-            commit.places = part.places.union([key[:PLACE_BYTES] for key in keys])
-            commit.keys = keys + part.loaded
+        if (part.streamed or part.loaded) and commit.txn in part.participant.pending.commits:
+            raise serialization_failure()  # a leader was lost and came back
+        part.commit = commit
         commit.timestamp = self._timestamp  # if reserved: nobody reads at it before all keys have their pending commit
-        part.participant.pending.open(part.commit)
-        return part.commit
+        part.participant.pending.open(commit)
 
-    def _extend_commit(self, part: _Part, keys: Sequence[bytes]) -> None:
+    def _extend_commit(self, part: CommitPart, keys: Sequence[bytes]) -> None:
         assert part.commit is not None, "it is open"
         if not part.participant.pending.extend(part.commit, keys):
             raise serialization_failure()
@@ -365,7 +327,7 @@ class CommitProcess:
             for _ in range(PIECES_UNDER_WAY):
                 self._prepare_next(part)
 
-    def _prepare_next(self, part: _Part) -> None:
+    def _prepare_next(self, part: CommitPart) -> None:
         """Order the next of a shard's pieces: others' commands get their turn between them."""
         writes = next(part.unsent, None)
         if writes is not None:
@@ -374,11 +336,11 @@ class CommitProcess:
             part.participant.propose(command, self._on_prepared(part))
 
     @property
-    def _prepared_parts(self) -> list[_Part]:
+    def _prepared_parts(self) -> list[CommitPart]:
         """The shards that get intents: all but the anchor, unless its writes are too many for one command."""
         return self._parts[1:] if self._fits_record else self._parts
 
-    def _on_prepared(self, part: _Part) -> Callable[[Outcome], None]:
+    def _on_prepared(self, part: CommitPart) -> Callable[[Outcome], None]:
         def prepared(outcome: Outcome) -> None:
             self._waiting -= 1
             if outcome is Outcome.APPLIED:
@@ -400,8 +362,7 @@ class CommitProcess:
     def _decide(self) -> None:
         prepared = self._prepared_parts
         for part in prepared:
-            if not (part.streamed or part.loaded):
-                part.current_commit().values = part.values
+            part.current_commit().values = part.values
         anchor = self._parts[0]
         command = CommitRecord(
             self._transaction.id,
@@ -464,12 +425,10 @@ class CommitProcess:
         self._resolve()
         await self._coordinator.end_large(self._transaction, self._timestamp)
 
-    async def _release_loaded(self, part: _Part) -> None:
+    async def _release_loaded(self, part: CommitPart) -> None:
         """The engine has these rows."""
         commit = part.current_commit()
-        for start in range(0, len(part.loaded), STEP):
-            part.participant.pending.release(commit, part.loaded[start : start + STEP])
-            await asyncio.sleep(0)
+        await _released(part.participant.pending, commit, part.loaded)
         commit.keys = commit.intents
 
     def _resolve(self) -> None:
@@ -481,7 +440,7 @@ class CommitProcess:
         for part in parts:
             self._begin_resolution(part, self._timestamp, self._resolved)
 
-    def _begin_resolution(self, part: _Part, timestamp: Timestamp, end: Callable[[bool], None]) -> None:
+    def _begin_resolution(self, part: CommitPart, timestamp: Timestamp, end: Callable[[bool], None]) -> None:
         assert part.commit is not None, "pending commits are set before anything is proposed"
         Resolution(part.participant, self._transaction.id, timestamp, part.commit.intents, end).begin()
 
@@ -566,14 +525,10 @@ class CommitProcess:
             transaction.on_end(committed)
 
 
-def _keys_of(writes: Sequence[KeyValue]) -> list[bytes]:
-    return Pile(map(itemgetter(0), each(writes)))
-
-
-def _sorted(written: list[bytes], streamed: list[bytes]) -> list[bytes]:
-    keys = Pile(each(streamed))
-    keys += each(written)
-    return Pile(in_order(keys))
+async def _released(pending: Pending, commit: PendingCommit, keys: Sequence[bytes]) -> None:
+    for start in range(0, len(keys), STEP):
+        pending.release(commit, keys[start : start + STEP])
+        await asyncio.sleep(0)
 
 
 def _ignore(_: Outcome) -> None:

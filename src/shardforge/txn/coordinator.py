@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from shardforge.errors import ConsensusError, QueryError, StorageError
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
+from shardforge.keytables import KeyTable
 from shardforge.shard.command import Clear, Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
@@ -22,6 +23,7 @@ from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
+from shardforge.turns import bury
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.fences import Fences
 from shardforge.txn.locks import LockStrength
@@ -346,14 +348,18 @@ class Coordinator:
             transaction.snapshot = Timestamp(0)
         locks = transaction.locks
         if len(locks) > LOCKS_A_TURN:
-            transaction.locks = {}
+            transaction.locks = KeyTable()
             transaction.unlocking = asyncio.create_task(_released(locks, transaction.id))
             self._keep(transaction.unlocking)
         elif locks:
             txn = transaction.id
-            transaction.locks = {}
+            transaction.locks = KeyTable()
             for key, held in locks.items():
                 held.participant.locks.release(key, txn)
+        if transaction.lock_log:
+            bury(transaction.lock_log)
+        if transaction.reads is not None:
+            bury(transaction.reads.spans)
 
     def abandon(self, transaction: Transaction) -> None:
         """The transaction is not committed, and cannot be any more: the same, and its intents are taken back."""
@@ -377,14 +383,14 @@ class Coordinator:
 
     async def _unlock(self, transaction: Transaction) -> None:
         """Release its locks, letting others run."""
-        locks, transaction.locks = transaction.locks, {}
+        locks, transaction.locks = transaction.locks, KeyTable()
         await _released(locks, transaction.id)
 
 
-async def _released(locks: dict[bytes, HeldLock], txn: TxnId) -> None:
-    """Release locks, letting others run. Each is forgotten at once, because freeing millions takes long too."""
-    while locks:
-        key, held = locks.popitem()
-        held.participant.locks.release(key, txn)
-        if len(locks) % LOCKS_A_TURN == 0:
-            await asyncio.sleep(0)
+async def _released(locks: KeyTable[HeldLock], txn: TxnId) -> None:
+    """Release locks, letting others run."""
+    left = iter(locks.items())
+    while portion := list(islice(left, LOCKS_A_TURN)):
+        for key, held in portion:
+            held.participant.locks.release(key, txn)
+        await asyncio.sleep(0)

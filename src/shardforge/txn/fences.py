@@ -12,6 +12,9 @@ from contextlib import contextmanager
 
 from shardforge.shard.descriptor import Span
 
+KEYS_MAX = 5_000
+"""Who has more waits for every fence: to look at them all would take longer than it stands."""
+
 
 class Fences:
     """The fences of one node."""
@@ -35,7 +38,7 @@ class Fences:
 
     async def passed(self, keys: Collection[bytes]) -> None:
         """Return when no fence is around any of the keys."""
-        while any(key in span for span in self.up for key in keys):
+        while any(len(keys) > KEYS_MAX or any(key in span for key in keys) for span in self.up):
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append(waiter)
             await waiter

@@ -14,14 +14,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from heapq import merge
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
 from shardforge.errors import ConsensusError, StorageError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.keys import prefix_end
+from shardforge.keytables import KeyTable
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.descriptor import ShardDescriptor
@@ -46,6 +46,7 @@ QUEUE_MAX = 20_000
 FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
 WRITES_A_TURN = 500
+SORTED_A_TURN = 4000
 SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
 SWEEP_DELAY_SECONDS = 60.0
@@ -87,6 +88,8 @@ class GarbageCollector:
         self._hold_ended = False
         holds.ended.append(self._note_ended_hold)
         self._queues: dict[ShardId, deque[_Superseded]] = {shard.replica.id: deque() for shard in router.shards}
+        self._unsorted: list[deque[_Superseded]] = []
+        """Queues of shards that were split or merged. They may have millions of entries, so `collect` sorts a few."""
         self._unswept: set[ShardId] = set()
         """Remote shards with deleted rows, which only a look at all versions finds."""
         self.spared: set[ShardId] = set()
@@ -97,14 +100,12 @@ class GarbageCollector:
 
     def divided(self, parent: ShardId, child: ShardDescriptor) -> None:
         """A shard was split: what is known of keys that are the child's goes with them."""
-        queue = self._queues[parent]
-        self._queues[parent] = deque(one for one in queue if one.key not in child.span)
-        self._queues[child.id] = deque(one for one in queue if one.key in child.span)
+        self._unsorted.append(self._queues[parent])
+        self._queues[parent], self._queues[child.id] = deque(), deque()
 
     def merged(self, left: ShardId, right: ShardId) -> None:
         """A shard became a part of another, and what is known of its keys with it."""
-        queues = (self._queues[left], self._queues.pop(right))
-        self._queues[left] = deque(merge(*queues, key=lambda one: one.since))
+        self._unsorted.append(self._queues.pop(right))
         if right in self._unswept:
             self._unswept.discard(right)
             self._unswept.add(left)
@@ -114,7 +115,7 @@ class GarbageCollector:
 
     def __len__(self) -> int:
         """How many versions are known to become garbage."""
-        return sum(map(len, self._queues.values()))
+        return sum(map(len, (*self._queues.values(), *self._unsorted)))
 
     def superseded(self, transaction: Transaction, timestamp: Timestamp) -> None:
         """Note what the transaction's writes, applied at `timestamp`, make garbage."""
@@ -130,7 +131,7 @@ class GarbageCollector:
     def _note(
         self,
         writes: Iterable[tuple[bytes, object]],
-        locks: Mapping[bytes, HeldLock],
+        locks: KeyTable[HeldLock],
         timestamp: Timestamp,
     ) -> None:
         shard_of = self._router.shard_of
@@ -154,6 +155,7 @@ class GarbageCollector:
 
     def collect(self) -> int:
         """Propose the removal of what is garbage now, one command a shard; the number of engine keys."""
+        self._sort_some()
         total = 0
         horizon = self.horizon(retained=not self._lacks_space())
         for participant in self._router.shards:
@@ -168,6 +170,16 @@ class GarbageCollector:
                 participant.defer(Collect(keys, limit, self._holds.deletions_since), _ignore)
         self.collected += total
         return total
+
+    def _sort_some(self) -> None:
+        """Put entries before those that their shards have now, which are mostly newer: the newest first."""
+        for _ in range(SORTED_A_TURN):
+            while self._unsorted and not self._unsorted[-1]:
+                self._unsorted.pop()
+            if not self._unsorted:
+                return
+            entry = self._unsorted[-1].pop()
+            self._queues[self._router.shard_of(entry.key).replica.id].appendleft(entry)
 
     def _take(self, participant: Participant, queue: deque[_Superseded], horizon: Timestamp) -> list[bytes]:
         keys: list[bytes] = []
@@ -188,7 +200,7 @@ class GarbageCollector:
         """Collect until cancelled."""
         while True:
             await self._clock.sleep(INTERVAL_SECONDS)
-            while self.collect():
+            while self.collect() or self._unsorted:
                 await self._clock.sleep(PAUSE_SECONDS)
 
     async def run_sweeps(self) -> None:

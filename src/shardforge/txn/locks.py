@@ -17,8 +17,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 
 from shardforge.ids import TxnId
+from shardforge.keytables import KeyTable
 from shardforge.turns import each
 
 
@@ -76,7 +78,7 @@ class LockTable:
     def __init__(self, *, in_turn: bool = False) -> None:
         """`in_turn`: nobody overtakes a conflicting waiter. So it is with PostgreSQL's advisory locks."""
         self._in_turn = in_turn
-        self._rows: dict[bytes, Hold | _Row] = {}
+        self._rows: KeyTable[Hold | _Row] = KeyTable()
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
         """Who took the last free row: a transaction that locks many keeps one `Hold` for all of them."""
         self.waiting = 0
@@ -119,10 +121,10 @@ class LockTable:
 
     def acquire_all(self, keys: Sequence[bytes], txn: TxnId, strength: LockStrength) -> bool:
         """Take locks on keys that nobody holds; if somebody holds one, change nothing and return False."""
-        if not self._rows.keys().isdisjoint(keys):
+        if self._rows.has_any(keys):
             return False
         self._last = (txn, strength)
-        self._rows.update(dict.fromkeys(keys, self._last))
+        self._rows.set_all(keys, self._last)
         return True
 
     def enqueue(self, key: bytes, txn: TxnId, strength: LockStrength, on_grant: Callable[[], None]) -> Waiter:
@@ -185,7 +187,7 @@ class LockTable:
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
         """(key, transaction, strength, granted) of every lock and waiter. Others run meanwhile, where they are many."""
-        for key in each(list(self._rows)):
+        for key in chain.from_iterable(each(list(part)) for part in self._rows.parts()):
             row = self._rows.get(key)
             if isinstance(row, _Row):
                 found = [(key, txn, strength, True) for txn, strength in row.holders.items()]

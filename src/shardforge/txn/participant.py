@@ -320,7 +320,7 @@ class Participant:
         What is locked has no version here, and no commit under way.
         """
         outline, by_key = self._outline, self.pending.by_key
-        if outline is None or not self.replica.leader_term or not by_key.keys().isdisjoint(keys):
+        if outline is None or not self.replica.leader_term or by_key.has_any(keys):
             return ()
         free: list[bytes] = []
         for run in _runs(keys):

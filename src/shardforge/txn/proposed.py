@@ -38,7 +38,7 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
     if repeats and 0 < transaction.snapshot < transaction.locks[key].version:
         raise serialization_failure()
     if transaction.reads is not None:
-        transaction.reads.keys.add(key)
+        transaction.reads.keys[key] = None
     _set_back(transaction, key, before)
     return Locked(key, granted=before is not None, value=locked.value, changed=locked.changed)
 
@@ -48,7 +48,7 @@ def _set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> 
     if before is not None:
         _weaken(transaction, key, before.strength)
         return
-    held = transaction.locks.pop(key, None)
+    held = transaction.locks.pop(key)
     if held is not None:
         held.participant.locks.release(key, transaction.id)
         if transaction.lock_log:

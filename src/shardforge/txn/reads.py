@@ -13,6 +13,7 @@ from contextlib import aclosing
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.keytables import KeyTable
 from shardforge.shard.command import Intent, decode_intent
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
@@ -41,7 +42,7 @@ class ReadSet:
     __slots__ = ("keys", "spans")
 
     def __init__(self) -> None:
-        self.keys: set[bytes] = set()
+        self.keys: KeyTable[None] = KeyTable()
         self.spans: list[list[bytes]] = []
 
     def open_span(self, start: bytes, end: bytes, *, reverse: bool) -> list[bytes]:
@@ -219,12 +220,13 @@ async def settled_part(
 
 
 def _cut_part(commits: Sequence[PendingCommit], low: bytes, high: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
-    """The bounds of the part in which none of the commits has more than so many values."""
+    """The bounds of the part in which none of the commits has more than so many keys.
+
+    Those that are resolved count too: RocksDB steps over all removed intents of a part in one call.
+    """
     for commit in commits:
-        if commit.values is not None:
-            keys = commit.keys_in(low, high)
-            if len(keys) > INTENTS_MAX:
-                low, high = (keys[-INTENTS_MAX], high) if reverse else (low, keys[INTENTS_MAX])
+        if not commit.places:
+            low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
     return low, high
 
 

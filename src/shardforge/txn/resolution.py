@@ -19,6 +19,8 @@ from shardforge.txn.reads import wait_for
 
 KEYS_A_STEP = 250
 """Applying so many takes some milliseconds: each is read, removed and written."""
+KEYS_A_LOOK = 5_000
+"""So many are looked up among the pending commits before others run."""
 
 
 class Resolution:
@@ -130,8 +132,14 @@ async def resolved(participant: Participant, txn: TxnId, timestamp: Timestamp, k
     return await ended
 
 
-async def unresolved_gone(participant: Participant, keys: Collection[bytes]) -> None:
+async def unresolved_gone(participant: Participant, keys: Sequence[bytes]) -> None:
     """Return when nothing committed is left to resolve on any of the keys, which the caller has locked."""
     by_key = participant.pending.by_key
-    while by_key and not by_key.keys().isdisjoint(keys):
-        await wait_for(next(by_key[key] for key in keys if key in by_key))
+    for start in range(0, len(keys), KEYS_A_LOOK):
+        if not by_key:
+            return
+        if start:
+            await asyncio.sleep(0)
+        some = keys[start : start + KEYS_A_LOOK]
+        while by_key.has_any(some):
+            await wait_for(next(by_key[key] for key in some if key in by_key))

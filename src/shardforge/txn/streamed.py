@@ -16,16 +16,19 @@ their transaction lives. With a savepoint set nothing is streamed, as it may be 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from shardforge.chunks import Pile
+from shardforge.chunks import plain_pile
 from shardforge.errors import serialization_failure
 from shardforge.ids import META_SHARD, Timestamp, TxnId
+from shardforge.keytables import KeyTable
 from shardforge.shard.command import KeyValue, Outcome, Prepare
 from shardforge.shard.weights import chunks
-from shardforge.turns import bury_tree, each, parts
+from shardforge.turns import each, parts
 from shardforge.txn.loaded import Source
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intent_on
@@ -39,19 +42,23 @@ PIECES_UNDER_WAY: Final = 2
 """More commands of one transaction than that do not stand before others' in a shard's log."""
 KEYS_A_TURN: Final = 2_000
 """So many are taken back before others run."""
+WRITES_A_CUT: Final = 1_000
+"""So many are cut into commands at a time. Applying them takes a few milliseconds."""
 
 
 class Streamed:
     """The intents of one transaction that is not committing yet."""
 
-    __slots__ = ("_under_way", "anchor", "files", "keys", "loaded", "source", "terms")
+    __slots__ = ("_under_way", "anchor", "files", "keys", "loaded", "order", "source", "terms")
 
     def __init__(self, anchor: bytes) -> None:
         self.anchor = anchor
         """Where the transaction's record will be."""
-        self.keys: dict[bytes, bool] = {}
+        self.keys: KeyTable[bool] = KeyTable()
         """Whether the row is there after the transaction; false: deleted."""
-        self.loaded: dict[bytes, None] = {}
+        self.order: list[bytes] = plain_pile()
+        """The same keys as they came, which is mostly as they lie in the engine."""
+        self.loaded: KeyTable[None] = KeyTable()
         """Those of rows that come in files, made when it commits (`loaded`)."""
         self.source: Source | None = None
         """Who has these rows."""
@@ -61,23 +68,20 @@ class Streamed:
         """The shards that hold intents, and the term in which each is led."""
         self._under_way: set[asyncio.Future[Outcome]] = set()
 
-    def __del__(self) -> None:
-        bury_tree(self.keys)
-        bury_tree(self.loaded)
-
     async def add(self, coordinator: Coordinator, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
         """Make the writes intents. Raises: ConsensusError 57P03; TransactionError 40001 where that is refused."""
         if coordinator.fences.up:
-            await coordinator.fences.passed([key for key, _ in writes])
+            await coordinator.fences.passed(keys_of(writes))
         shards = by_shard(coordinator, writes)
         self._enter(shards, transaction)
         for participant, found in shards.items():
-            await unresolved_gone(participant, [key for key, _ in each(found)])
+            await unresolved_gone(participant, keys_of(found))
             term = self.terms[participant]
-            for piece in chunks(found):
-                command = Prepare(transaction.id, Timestamp(0), transaction.floor, term, self.anchor, piece)
-                self._under_way.add(participant.ordered(command))
-                await self._at_most(PIECES_UNDER_WAY - 1)
+            for start in range(0, len(found), WRITES_A_CUT):
+                for piece in chunks(found[start : start + WRITES_A_CUT]):
+                    command = Prepare(transaction.id, Timestamp(0), transaction.floor, term, self.anchor, piece)
+                    self._under_way.add(participant.ordered(command))
+                    await self._at_most(PIECES_UNDER_WAY - 1)
         await self._at_most(0)
 
     def _enter(self, shards: Collection[Participant], transaction: Transaction) -> None:
@@ -101,7 +105,7 @@ class Streamed:
         self._enter(shards.keys(), transaction)
         for participant, some in shards.items():
             await unresolved_gone(participant, some)
-        self.loaded.update(dict.fromkeys(keys))
+        self.loaded.set_all(keys, None)
 
     async def _at_most(self, count: int) -> None:
         """Return when no more pieces than that are under way; who gives up waiting leaves them so. Raises 40001."""
@@ -117,9 +121,9 @@ class Streamed:
 
     def written(self, later: Collection[bytes]) -> Iterator[tuple[bytes, object]]:
         """The keys of all that, with None where one is deleted; without those that were written `later`."""
-        for key, there in self.keys.items():
+        for key in self.order:
             if key not in later:
-                yield key, there or None
+                yield key, self.keys[key] or None
         for key in self.loaded:
             yield key, True
 
@@ -143,7 +147,7 @@ class Streamed:
             await asyncio.wait(self._under_way)
         txn = transaction.id
         await asyncio.gather(*(resolved(shard, txn, Timestamp(0), found) for shard, found in self.files.items()))
-        left = iter(self.keys)
+        left = iter(self.order)
         while portion := list(islice(left, KEYS_A_TURN)):
             shards = by_shard(coordinator, [(key, None) for key in portion]).items()
             going = [resolved(shard, txn, Timestamp(0), [key for key, _ in found]) for shard, found in shards]
@@ -154,15 +158,20 @@ class Streamed:
                 await resolved(participant, txn, Timestamp(0), commit.intents)
 
 
+def keys_of(writes: Sequence[KeyValue]) -> list[bytes]:
+    """Their keys. Others run meanwhile, where they are many."""
+    return plain_pile(map(itemgetter(0), each(writes)))
+
+
 def by_shard(coordinator: Coordinator, writes: Sequence[KeyValue]) -> dict[Participant, list[KeyValue]]:
     """Each write to its shard, by the map of the moment when this returns."""
     router = coordinator.router
     while True:
-        found: dict[Participant, list[KeyValue]] = {}
+        found: defaultdict[Participant, list[KeyValue]] = defaultdict(plain_pile)
         generation, shard_of = router.generation, router.shard_of
         for part in parts(writes):
             for write in part:
-                found.setdefault(shard_of(write[0]), []).append(write)
+                found[shard_of(write[0])].append(write)
         if router.generation == generation:  # others may have had their turns
             return found
 
@@ -184,8 +193,9 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
     Raises as `Streamed.add`: the transaction is to be rolled back then.
     """
     router = coordinator.router
-    written = each(transaction.writes.values.items())
-    writes = Pile(write for write in written if router.shard_of(write[0]).replica.id != META_SHARD)
+    writes: list[KeyValue] = plain_pile()
+    for some in transaction.writes.values.parts():
+        writes.extend(write for write in each(some.items()) if router.shard_of(write[0]).replica.id != META_SHARD)
     if not writes:
         return
     streamed = transaction.streamed
@@ -200,8 +210,12 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
                     earlier = streamed.wrote(key)
                     hidden[key] = earlier, await streamed.value(coordinator, transaction.id, key) if earlier else None
     known = streamed.keys
-    new = [key for part in parts(writes) for key, _ in part if key not in known]
+    new: list[bytes] = plain_pile()
     for part in parts(writes):
-        known.update((key, value is not None) for key, value in part)
+        for key, value in part:
+            if key not in known:
+                new.append(key)
+                streamed.order.append(key)
+            known[key] = value is not None
     await streamed.add(coordinator, transaction, writes)
-    transaction.writes.became_intents([key for key, _ in each(writes)], new)
+    transaction.writes.became_intents(writes, new)

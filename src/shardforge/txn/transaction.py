@@ -15,14 +15,15 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequ
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import Pile
+from shardforge.chunks import plain_pile
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.ids import Timestamp, TxnId
+from shardforge.keytables import KeyTable
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
-from shardforge.turns import breathe, each
+from shardforge.turns import breathe, bury, each
 from shardforge.txn.loaded import Source
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
@@ -108,7 +109,7 @@ class Transaction:
         self.writes = WriteBuffer(coordinator.memory)
         self.streamed: Streamed | None = None
         """What it wrote before that, once it is large."""
-        self.locks: dict[bytes, HeldLock] = {}
+        self.locks: KeyTable[HeldLock] = KeyTable()
         self.unlocking: asyncio.Task[None] | None = None
         """What releases its locks after its end, where they are many."""
         self._last: HeldLock | None = None
@@ -211,7 +212,7 @@ class Transaction:
                 return await self._streamed_value(key)
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
-            self.reads.keys.add(key)
+            self.reads.keys[key] = None
         router = self._coordinator.router
         participant = router.shard_of(key)
         slowly = key in participant.pending.by_key or not participant.replica.leader_term
@@ -283,7 +284,7 @@ class Transaction:
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
-        result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
+        result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else plain_pile()
         for start in range(0, len(keys), LOCKS_A_TURN):
             if start:
                 await asyncio.sleep(0)
@@ -322,13 +323,13 @@ class Transaction:
         left: list[bytes] = []
         for participant, wanted in shards.items():
             new: Collection[bytes] = ()
-            if locks.keys().isdisjoint(wanted):  # what it has written is among them
+            if not locks.has_any(wanted):  # what it has written is among them
                 with suppress(DamageError):
                     new = participant.lock_new(wanted, self.id, strength)
             held = HeldLock(strength, Timestamp(0), participant, participant.replica.leader_term)
             if self._savepoints:
                 self.lock_log += [(key, None) for key in new]
-            locks.update(dict.fromkeys(new, held))
+            locks.set_all(new, held)
             if len(new) < len(wanted):
                 left += [key for key in wanted if locks.get(key) is not held]
         found = await self.lock(left, strength, WaitPolicy.BLOCK) if left else ()
@@ -559,7 +560,8 @@ class Transaction:
         """Forget the savepoint and later ones; their writes and locks stay."""
         del self._savepoints[savepoint:]
         if not self._savepoints:
-            self.lock_log.clear()
+            bury(self.lock_log)
+            self.lock_log = []
             self.writes.forget_undo()
 
     # ---- the end ---------------------------------------------------------------------------------

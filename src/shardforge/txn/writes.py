@@ -7,13 +7,15 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
 from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
 
-from shardforge.chunks import Pile, in_order
+from shardforge.chunks import in_order, plain_pile
 from shardforge.errors import QueryError
-from shardforge.turns import breathe, parts
+from shardforge.keytables import KEYS_MAX, KeyTable
+from shardforge.turns import breathe, bury_tree, each, parts
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
@@ -76,12 +78,12 @@ class WriteBuffer:
     )
 
     def __init__(self, memory: WriteMemory) -> None:
-        self.values: dict[bytes, bytes | None] = {}
+        self.values: KeyTable[bytes | None] = KeyTable()
         self.changes = 0
         """How often they have changed."""
-        self.hidden: dict[bytes, Before] | None = None
+        self.hidden: KeyTable[Before] | None = None
         """What the statement that runs now does not see of the writes, as it had begun before: what was there then."""
-        self._around: list[dict[bytes, Before]] = []
+        self._around: list[KeyTable[Before]] = []
         """The same of the statements around it, whose functions it is a part of."""
         self._memory = memory
         self._size = 0
@@ -96,10 +98,11 @@ class WriteBuffer:
         """Buffer a write; None deletes. Raises QueryError 53200."""
         values = self.values
         size = 0 if value is None else len(value)
-        if self._undo is not None or key not in values:
+        known = key in values
+        before = values[key] if known else None
+        if self._undo is not None or not known:
             size += WRITE_BYTES + len(key)
         else:
-            before = values[key]
             size -= 0 if before is None else len(before)
         size += self._size
         if size > self._granted:
@@ -110,12 +113,12 @@ class WriteBuffer:
             self._granted += missing + GRANT_BYTES
         self._size = size
         if self._undo is not None:
-            self._undo.append((key, key in values, values.get(key)))
-        if self._ordered is not None and key not in values:
+            self._undo.append((key, known, before))
+        if self._ordered is not None and not known:
             self._ordered.add(key)
         if self._around or self.hidden is not None:
             self._remember(key)
-        if values.get(key, b"") is None:
+        if known and before is None:
             del values[key]  # a row that is inserted again takes the last place, where scans of own rows give it
         values[key] = value
         self.changes += 1
@@ -127,7 +130,9 @@ class WriteBuffer:
                 self.set(key, value)
             return
         self._grow(sum([WRITE_BYTES + len(key) + len(value) for key, value in writes]))
-        self.values.update(writes)
+        values = self.values
+        for key, value in writes:
+            values[key] = value
         self.changes += 1
 
     def keep(self, keys: Collection[bytes]) -> None:
@@ -153,16 +158,21 @@ class WriteBuffer:
         """
         return self._size - self._kept - self._largest > self._memory.stream_size and self._undo is None
 
-    def became_intents(self, keys: Sequence[bytes], new: Sequence[bytes]) -> None:
-        """The writes of these keys are kept here no more; of the `new` ones none was an intent before."""
-        for part in parts(keys):
-            for key in part:
+    def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
+        """These writes are kept here no more; of the `new` keys none was an intent before."""
+        self._forget_order()
+        for some in parts(writes):
+            for key, _ in some:
                 del self.values[key]
-        self._ordered = None
         self._largest = 0
-        self._kept += len(new) * STREAMED_BYTES + sum(map(len, new))
+        self._kept += len(new) * STREAMED_BYTES + sum(map(len, each(new)))
         self._size = self._kept + sum(WRITE_BYTES + len(key) + len(value or b"") for key, value in self.values.items())
         self._give_spare()
+
+    def _forget_order(self) -> None:
+        if self._ordered is not None and len(self._ordered) > KEYS_MAX:
+            bury_tree(vars(self._ordered))
+        self._ordered = None
 
     def _give_spare(self) -> None:
         spare = self._granted - max(FREE_BYTES, self._size)
@@ -173,7 +183,7 @@ class WriteBuffer:
     def position(self) -> int:
         """A point to come back to; the undo log is kept from the first one on."""
         if self._undo is None:
-            self._undo = Pile()
+            self._undo = plain_pile()
         return len(self._undo)
 
     def undo_to(self, position: int) -> None:
@@ -202,7 +212,7 @@ class WriteBuffer:
         if not self.values:
             return
         if self._ordered is None:
-            self._ordered = SortedList(in_order(self.values))
+            self._ordered = _sorted_list(self.values)
         for key in self._ordered.irange(start, end, (True, False)):
             seen, value = self.seen(key)
             if seen:
@@ -225,25 +235,25 @@ class WriteBuffer:
         """Take back in `intents` what the statement that runs now does not see of them."""
         hidden = self.hidden
         if hidden:
-            for key in intents.keys() & hidden.keys():
+            for key in [key for key in intents if key in hidden]:
                 existed, value = hidden[key]
                 if existed:
                     intents[key] = value
                 elif existed is not None:
                     del intents[key]
 
-    def all_hidden(self) -> list[dict[bytes, Before]]:
+    def all_hidden(self) -> list[KeyTable[Before]]:
         """`hidden` of the statement that runs now and of those around it, where these hide anything."""
         return [hidden for hidden in (*self._around, self.hidden) if hidden]
 
     def hide(self) -> None:
         """What is written from now on is not for the statement that runs now, but for those of its functions."""
         if self.hidden is None:
-            self.hidden = {}
+            self.hidden = KeyTable()
 
     def enter(self) -> None:
         """Statements inside the current one begin. Each sees all that was written before it."""
-        self._around.append({} if self.hidden is None else self.hidden)
+        self._around.append(KeyTable() if self.hidden is None else self.hidden)
         self.hidden = None
 
     def leave(self) -> None:
@@ -253,11 +263,21 @@ class WriteBuffer:
     def _remember(self, key: bytes) -> None:
         before: Before = (True, self.values[key]) if key in self.values else (None, None)
         for hidden in self._around:
-            hidden.setdefault(key, before)
-        if self.hidden is not None:
-            self.hidden.setdefault(key, before)
+            if key not in hidden:
+                hidden[key] = before
+        if self.hidden is not None and key not in self.hidden:
+            self.hidden[key] = before
 
     def forget(self) -> None:
         """The transaction has ended: its memory is others'."""
         self._memory.give(self._granted - FREE_BYTES)
         self._granted = FREE_BYTES
+        self._forget_order()
+
+
+def _sorted_list(keys: Collection[bytes]) -> SortedList:
+    left = iter(in_order(keys))
+    made = SortedList(islice(left, KEYS_MAX))
+    for key in left:  # `update` would sort them all again, in one call
+        made.add(key)
+    return made

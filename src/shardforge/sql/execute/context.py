@@ -13,6 +13,7 @@ from sys import getsizeof
 from typing import Any, Protocol, TypeVar
 
 from shardforge.errors import QueryError
+from shardforge.keytables import KeyTable
 from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
@@ -185,7 +186,7 @@ class Run:
         """Told once when there are more. Raises ManyRowsError, or nothing."""
         self.account = Account(self)
         """What is kept to the end of the statement."""
-        self.written: set[bytes] | None = None
+        self.written: KeyTable[None] | None = None
         """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
         self.failed: int | None = None
         """Which of the rows being inserted the error is about."""
@@ -195,13 +196,13 @@ class Run:
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Write a key."""
         if self.written is not None:
-            self.written.add(key)
+            self.written[key] = None
         self.transaction.put(key, value, blind=blind)
 
     def delete(self, key: bytes, *, blind: bool = False) -> None:
         """Delete a key."""
         if self.written is not None:
-            self.written.add(key)
+            self.written[key] = None
         self.transaction.delete(key, blind=blind)
 
     async def finish(self) -> None:

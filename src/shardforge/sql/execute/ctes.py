@@ -12,6 +12,7 @@ from contextlib import ExitStack, aclosing
 from typing import Final, NamedTuple, TypeVar
 
 from shardforge.hashtables import roomy
+from shardforge.keytables import KeyTable
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.operators import Batches, Operator
@@ -67,7 +68,7 @@ class With(Operator):
 async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
     """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
     changes: list[int] = []
-    run.written = set()
+    run.written = KeyTable()
     with ExitStack() as accounts:
         run.memo[_CHANGES] = changes, accounts
         result = await work(run)
