@@ -105,6 +105,22 @@ def test_files_with_other_rows_are_read_as_one(tmp_path: Path) -> None:
     engine.close()
 
 
+def test_a_file_whose_index_has_several_parts_is_read_from_any_key(tmp_path: Path) -> None:
+    engine = RocksEngine(tmp_path / "data", SharedMemory(8 << 20, 64 << 20))
+    pairs = [(b"k%05d" % number + b"long" * 10, b"%05d" % number * 200) for number in range(20_000)]
+    engine.write(pairs)
+    engine.checkpoint(tmp_path / "copy")
+    engine.close()
+    [table] = map(tables.Table, (tmp_path / "copy").glob("*.sst"))
+    assert table.properties()[b"rocksdb.index.partitions"][0] > 3
+    pick = random.Random(1)
+    assert together(list(table.pairs(b"", b"z"))) == pairs
+    assert list(table.pairs(b"x", b"z")) == list(table.pairs(b"", b"a")) == []
+    for _ in range(20):
+        first, behind = sorted(pick.sample(range(len(pairs)), 2))
+        assert together(list(table.pairs(pairs[first][0], pairs[behind][0]))) == pairs[first:behind]
+
+
 @pytest.mark.parametrize("size", [10, 20 << 20])
 def test_large_values_are_whole(tmp_path: Path, size: int) -> None:
     engine = RocksEngine(tmp_path / "data", MEMORY)

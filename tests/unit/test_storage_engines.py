@@ -350,6 +350,24 @@ def test_a_database_that_exists_gets_the_settings_of_today(tmp_path: Path) -> No
     second.close()
 
 
+def bytes_read() -> int:
+    return int(Path("/proc/self/io").read_text(encoding="ascii").split()[1])
+
+
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="Linux counts what a process reads")
+def test_a_look_into_a_file_of_many_keys_reads_a_part_of_its_filter(tmp_path: Path) -> None:
+    """The whole filter, of 600 kB, is more than a part of this cache holds."""
+    engine = RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 256 << 20))
+    engine.write([(b"k%06d" % n, b"") for n in range(480_000)])
+    engine.compact(b"", b"z")
+    engine.close()  # the filter of a file that was flushed is pinned, also after its move to a deeper level
+    engine = RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 1 << 20))
+    before = bytes_read()
+    assert [engine.get(b"k%06d?" % n) for n in range(100)] == [None] * 100
+    assert bytes_read() - before < 300_000
+    engine.close()
+
+
 def test_many_idle_shards_leave_room_for_a_writer(tmp_path: Path) -> None:
     shared = SharedMemory(1 << 20, 16 << 20)
     engines = [RocksEngine(tmp_path / str(n), shared, "none") for n in range(30)]

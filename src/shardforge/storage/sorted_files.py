@@ -42,6 +42,9 @@ def table_options(*, filtered: bool = True) -> rocksdict.BlockBasedOptions:
     table.set_block_size(BLOCK_SIZE)
     if filtered:
         table.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
+        # A whole filter of two million keys is more than a part of the cache holds, and each look would read it anew.
+        table.set_partition_filters(True)
+        table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())  # such filters need it
     table.set_format_version(5)
     return table
 

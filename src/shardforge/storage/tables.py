@@ -35,10 +35,12 @@ _BYTES_AT_ONCE: Final = 4 << 20
 """Blocks of long values are fewer."""
 
 _INDEX: Final = {  # as it is read here: complete keys, and places without their lengths
-    b"rocksdb.block.based.table.index.type": bytes(4),
     b"rocksdb.index.key.is.user.key": b"\x01",
     b"rocksdb.index.value.is.delta.encoded": b"\x01",
 }
+_INDEX_KIND: Final = b"rocksdb.block.based.table.index.type"
+_ONE_LEVEL: Final = struct.pack("<I", 0)
+_TWO_LEVELS: Final = struct.pack("<I", 2)
 
 
 class _Place(NamedTuple):
@@ -79,7 +81,7 @@ class Table:
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
             raise UnusualError
-        lasts, places = _indexed(self._block(self._index))
+        lasts, places = self._indexed_blocks(kept.get(_INDEX_KIND), start, end)
         at, behind = bisect_left(lasts, start), bisect_left(lasts, end) + 1
         while at < min(behind, len(places)):
             some = places[at : min(behind, at + _BLOCKS_AT_ONCE)]
@@ -91,6 +93,17 @@ class Table:
             last = found.below(end) if at >= behind - 1 else len(found.keys)
             if first < last:
                 yield found.part(first, last)
+
+    def _indexed_blocks(self, kind: bytes | None, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
+        """As `_indexed`, of at least the blocks that may have keys of a span. Raises: UnusualError."""
+        lasts, places = _indexed(self._block(self._index))
+        if kind == _ONE_LEVEL:
+            return lasts, places
+        if kind != _TWO_LEVELS:
+            raise UnusualError
+        wanted = places[bisect_left(lasts, start) : bisect_left(lasts, end) + 1]
+        parts = [_indexed(block) for block in self._blocks(wanted)]
+        return [last for some, _ in parts for last in some], [place for _, some in parts for place in some]
 
     def _block(self, place: _Place) -> bytes:
         return next(self._blocks([place]))
