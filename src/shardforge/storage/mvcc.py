@@ -49,7 +49,7 @@ _PAIRS_PER_KEY: Final = 4
 PORTION_BYTES: Final = 1 << 20
 """So much of a scan is read before others have their turns: a row that is larger comes alone."""
 
-LOOKED_AT_ONCE: Final = 1024
+LOOKED_AT_ONCE: Final = 256
 """Versions that a scan passes before others run."""
 PASSED_MIN: Final = 50
 """A scan that looked at fewer versions before its first row was quick enough."""

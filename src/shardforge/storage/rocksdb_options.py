@@ -18,6 +18,8 @@ _MEMTABLES_MAX: Final = 4
 """So many may wait for their flush before RocksDB stops all writers. More take no more memory: that is shared."""
 _ARENA_BLOCK_SIZE: Final = 64 << 10
 """A shard of a few rows takes this much of the shared memory, where RocksDB's default is 1 MB."""
+_REMOVED_WINDOW: Final = 50_000
+"""A file with so many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
 
 PROPERTIES: Final = {
     "keys_estimate": "rocksdb.estimate-num-keys",
@@ -71,6 +73,7 @@ def options_of(
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
+    options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)
     options.set_keep_log_file_num(_INFO_LOGS_KEPT)
     options.set_max_log_file_size(_MEGABYTE)
     options.set_stats_dump_period_sec(0)

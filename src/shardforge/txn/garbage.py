@@ -5,6 +5,9 @@ known without looking: a queue a shard, in commit order, emptied up to the *hori
 snapshot in use and, while the queue is short, the retention time. A `sweep` finds what the queue does not
 know: versions from before a restart.
 
+RocksDB steps over removed keys in one call, until it has compacted them: a million take half a second. So where much
+is collected, one entry in STONES stays for a while, as a *stepping stone* at which a scan can give others their turns.
+
 Collecting is a replicated command that names engine keys, deferred so that it rides with other commands.
 Invariant: of each key, the newest version at or before the horizon stays, unless it is a tombstone.
 """
@@ -17,9 +20,10 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
+from zlib import crc32
 
 from shardforge.errors import ConsensusError, StorageError
-from shardforge.ids import ShardId, Timestamp
+from shardforge.ids import INFINITY, ShardId, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.keytables import KeyTable
 from shardforge.ports import Blocking, Clock
@@ -47,6 +51,9 @@ FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
 WRITES_A_TURN = 500
 SORTED_A_TURN = 4000
+STONES = 32
+STONES_US = 600_000_000
+"""So long a stone stays. RocksDB has compacted what lay around it by then, unless the shard was not flushed."""
 SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
 SWEEP_DELAY_SECONDS = 60.0
@@ -60,6 +67,8 @@ class _Superseded(NamedTuple):
     key: bytes
     version: Timestamp | None
     """The version that is garbage; None: look at the key."""
+    stone: bool = False
+    """Whether it has been put off once."""
 
 
 class GarbageCollector:
@@ -90,6 +99,8 @@ class GarbageCollector:
         self._queues: dict[ShardId, deque[_Superseded]] = {shard.replica.id: deque() for shard in router.shards}
         self._unsorted: list[deque[_Superseded]] = []
         """Queues of shards that were split or merged. They may have millions of entries, so `collect` sorts a few."""
+        self._stones: deque[tuple[Timestamp, _Superseded]] = deque()
+        """What was put off, and until when."""
         self._unswept: set[ShardId] = set()
         """Remote shards with deleted rows, which only a look at all versions finds."""
         self.spared: set[ShardId] = set()
@@ -115,7 +126,7 @@ class GarbageCollector:
 
     def __len__(self) -> int:
         """How many versions are known to become garbage."""
-        return sum(map(len, (*self._queues.values(), *self._unsorted)))
+        return sum(map(len, (*self._queues.values(), *self._unsorted))) + len(self._stones)
 
     def superseded(self, transaction: Transaction, timestamp: Timestamp) -> None:
         """Note what the transaction's writes, applied at `timestamp`, make garbage."""
@@ -155,6 +166,7 @@ class GarbageCollector:
 
     def collect(self) -> int:
         """Propose the removal of what is garbage now, one command a shard; the number of engine keys."""
+        self._lift_stones()
         self._sort_some()
         total = 0
         horizon = self.horizon(retained=not self._lacks_space())
@@ -171,6 +183,21 @@ class GarbageCollector:
         self.collected += total
         return total
 
+    def _put_off(self, entry: _Superseded) -> bool:
+        """Whether the entry is to be a stone, which it is from now on."""
+        if entry.stone or crc32(entry.key + b"%d" % entry.since) % STONES or self._lacks_space():
+            return False
+        self._stones.append((Timestamp(self._newest_timestamp() + STONES_US), entry._replace(stone=True)))
+        return True
+
+    def _lift_stones(self) -> None:
+        stones, lifted = self._stones, deque[_Superseded]()
+        now = INFINITY if self._lacks_space() else self._newest_timestamp()
+        while stones and stones[0][0] <= now and len(lifted) < KEYS_PER_COMMAND:
+            lifted.append(stones.popleft()[1])
+        if lifted:
+            self._unsorted.append(lifted)
+
     def _sort_some(self) -> None:
         """Put entries before those that their shards have now, which are mostly newer: the newest first."""
         for _ in range(SORTED_A_TURN):
@@ -183,10 +210,14 @@ class GarbageCollector:
 
     def _take(self, participant: Participant, queue: deque[_Superseded], horizon: Timestamp) -> list[bytes]:
         keys: list[bytes] = []
+        much = len(queue) > QUEUE_MAX
         for looked in range(KEYS_PER_COMMAND):
             if not queue or queue[0].since > horizon or (looked and due()):  # beside a large value a look takes long
                 break
-            _, key, version = queue.popleft()
+            entry = queue.popleft()
+            if much and self._put_off(entry):
+                continue
+            key, version = entry.key, entry.version
             if version is not None:
                 keys.append(mvcc.put_version(key, version, b"")[0])
             elif participant.remote is not None:
@@ -272,8 +303,10 @@ class GarbageCollector:
                     raise
                 return  # it was closed on the way: the shard is not this node's any more
             if found.batch:
-                self.collected += len(found.batch)
-                keys = [key for key, _ in found.batch]
+                much = found.keys if 2 * len(found.batch) > SWEEP_PAIRS else ()
+                stones = {key for key in much if self._put_off(_Superseded(horizon, key, None))}
+                keys = [key for key, _ in found.batch if mvcc.key_of(key) not in stones]
+                self.collected += len(keys)
                 participant.defer(Collect(keys, horizon, self._holds.deletions_since), _ignore)
             at = found.resume
             if at is not None:

@@ -38,7 +38,7 @@ from shardforge.txn.reads import (
 )
 from shardforge.txn.remote_filter import RemoteFilter
 
-KEYS_A_TURN = 8192
+KEYS_A_TURN = 1024
 """Keys that are counted before others run."""
 
 if TYPE_CHECKING:
