@@ -84,6 +84,26 @@ async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
     assert counts == [expected] * 3
 
 
+async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, count, counts = 0.0, 0, list[int]()
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
+    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+
+    async def work() -> None:
+        nonlocal now
+        for _ in range(6):
+            now += 0.4
+            before = count
+            await asyncio.sleep(0)
+            counts.append(count - before)
+
+    working = asyncio.ensure_future(turns.paced(work()))
+    while not working.done():
+        await asyncio.sleep(0)
+        count += 1
+    assert counts == [1, 1, pacing.LOOP_TURNS] * 2
+
+
 async def test_many_rows_are_freed_little_by_little() -> None:
     rows = list(range(5 * pacing.BURIED_AT_ONCE))
     turns.bury(rows)

@@ -43,7 +43,7 @@ _BREATHES: Final = object()
 class _Paced(Coroutine[Any, Any, Any]):
     """A coroutine whose steps may stop amid synchronous work."""
 
-    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped", "_turns")
+    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped", "_turns", "_used")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], pacer: ClockPacer) -> None:
         self._coroutine = coroutine
@@ -55,6 +55,8 @@ class _Paced(Coroutine[Any, Any, Any]):
         self._rests_until = 0.0
         self._turns = 0
         """Those that it has used up."""
+        self._used = 0.0
+        """Seconds of its turn that it has used in steps between which it waited for nothing."""
 
     def __await__(self) -> _Paced:  # type: ignore[override]  # the same protocol without a generator's frame
         return self
@@ -91,18 +93,16 @@ class _Paced(Coroutine[Any, Any, Any]):
         outer = pacer.running
         stack.caller = getcurrent()
         pacer.running = stack
-        pacer.ends = perf_counter() + TURN_SECONDS
+        began = perf_counter() - self._used
+        pacer.ends = began + TURN_SECONDS
         try:
             outcome = stack.switch(*work) if error is None else stack.throw(error)
         finally:
             pacer.running = outer
         result, raised = outcome
-        self._rests = 0
-        if result is None and (now := perf_counter()) > pacer.ends:
-            self._rests, self._rests_until = LOOP_TURNS - 1, now + TURN_SECONDS
-            self._turns += 1
-            if self._turns % YOUNG_TURNS == 0:
-                gc.collect(1)
+        self._rests, self._used = 0, 0.0
+        if result is None:
+            self._rest_if_due(began)
         if raised is _BREATHES:
             self._stopped = stack
             return result
@@ -113,6 +113,16 @@ class _Paced(Coroutine[Any, Any, Any]):
             finally:
                 del outcome, raised  # the error's traceback holds this frame
         return result
+
+    def _rest_if_due(self, began: float) -> None:
+        now = perf_counter()
+        if now <= self._pacer.ends:
+            self._used = now - began
+            return
+        self._rests, self._rests_until = LOOP_TURNS - 1, now + TURN_SECONDS
+        self._turns += 1
+        if self._turns % YOUNG_TURNS == 0:
+            gc.collect(1)
 
 
 class ClockPacer(turns.Pacer):

@@ -23,7 +23,7 @@ from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
-from shardforge.turns import bury
+from shardforge.turns import bury, paced
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.fences import Fences
 from shardforge.txn.locks import LockStrength
@@ -293,7 +293,7 @@ class Coordinator:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run what ends a commit in the background."""
-        self._keep(asyncio.create_task(work))
+        self._keep(asyncio.create_task(paced(work)))
 
     def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
@@ -349,7 +349,7 @@ class Coordinator:
         locks = transaction.locks
         if len(locks) > LOCKS_A_TURN:
             transaction.locks = KeyTable()
-            transaction.unlocking = asyncio.create_task(_released(locks, transaction.id))
+            transaction.unlocking = asyncio.create_task(paced(_released(locks, transaction.id)))
             self._keep(transaction.unlocking)
         elif locks:
             txn = transaction.id

@@ -49,6 +49,8 @@ ROW_BYTES_MAX = 256 * 1024 * 1024
 """The log holds a command in one record of at most 1 GiB."""
 LOCKS_A_TURN = 2048
 """Locks taken, or released, before others run."""
+_FETCHED = 256
+"""Keys whose newest versions are read together, in a millisecond or two."""
 _MANY = 64
 """Keys locked at once from which on their newest versions are read together."""
 _WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
@@ -285,10 +287,10 @@ class Transaction:
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else plain_pile()
-        for start in range(0, len(keys), LOCKS_A_TURN):
-            if start:
+        for start in range(0, len(keys), _FETCHED):
+            if start and not start % LOCKS_A_TURN:
                 await asyncio.sleep(0)
-            await self._lock_portion(keys[start : start + LOCKS_A_TURN], strength, policy, result)
+            await self._lock_portion(keys[start : start + _FETCHED], strength, policy, result)
         return result
 
     async def _lock_portion(
