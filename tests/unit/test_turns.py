@@ -8,6 +8,7 @@ import random
 import threading
 import weakref
 from collections.abc import Iterator
+from itertools import pairwise
 
 import pytest
 
@@ -60,7 +61,7 @@ async def test_others_have_a_turn_at_each_breath() -> None:
     assert working.result() == 50
 
 
-@pytest.mark.parametrize(("others_take", "expected"), [(0.0, pacing.LOOP_TURNS), (0.4, 3), (2.0, 1)])
+@pytest.mark.parametrize(("others_take", "expected"), [(0.0, pacing.LOOP_TURNS), (0.4, 4), (2.0, 2)])
 async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
     monkeypatch: pytest.MonkeyPatch, others_take: float, expected: int
 ) -> None:
@@ -102,6 +103,29 @@ async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypa
         await asyncio.sleep(0)
         count += 1
     assert counts == [1, 1, pacing.LOOP_TURNS] * 2
+
+
+async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, order = 0.0, list[int | None]()
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
+    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+
+    async def work(number: int) -> None:
+        nonlocal now
+        for _ in range(3):
+            now += 1.5
+            turns.breathe()
+            order.append(number)
+
+    workers = [asyncio.ensure_future(turns.paced(work(number))) for number in range(4)]
+    await asyncio.sleep(0)
+    workers.pop().cancel()
+    while not all(worker.done() for worker in workers):
+        await asyncio.sleep(0)
+        order.append(None)
+    assert [number for number in order if number is not None] == [0, 1, 2] * 3
+    places = [place for place, number in enumerate(order) if number is not None]
+    assert all(behind - place >= pacing.LOOP_TURNS for place, behind in pairwise(places[:7]))
 
 
 async def test_many_rows_are_freed_little_by_little() -> None:

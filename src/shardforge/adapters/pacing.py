@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from math import inf
 from sys import getrefcount
@@ -43,18 +44,13 @@ _BREATHES: Final = object()
 class _Paced(Coroutine[Any, Any, Any]):
     """A coroutine whose steps may stop amid synchronous work."""
 
-    __slots__ = ("_coroutine", "_pacer", "_rests", "_rests_until", "_stopped", "_turns", "_used")
+    __slots__ = ("_coroutine", "_pacer", "_stopped", "_used")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], pacer: ClockPacer) -> None:
         self._coroutine = coroutine
         self._pacer = pacer
         self._stopped: Stack | None = None
         """Where the step that is under way breathes."""
-        self._rests = 0
-        """Turns of the loop that it still leaves to the others, unless `_rests_until` comes first."""
-        self._rests_until = 0.0
-        self._turns = 0
-        """Those that it has used up."""
         self._used = 0.0
         """Seconds of its turn that it has used in steps between which it waited for nothing."""
 
@@ -65,10 +61,7 @@ class _Paced(Coroutine[Any, Any, Any]):
         return self.send(None)
 
     def send(self, value: Any) -> Any:
-        """Go on, unless it is still the others' turn."""
-        if self._rests > 0 and perf_counter() < self._rests_until:
-            self._rests -= 1
-            return None
+        """Go on where it is."""
         stack, self._stopped = self._stopped, None
         if stack is None:
             return self._go_on(self._pacer.stack(), self._coroutine.send, (value,))
@@ -100,9 +93,13 @@ class _Paced(Coroutine[Any, Any, Any]):
         finally:
             pacer.running = outer
         result, raised = outcome
-        self._rests, self._used = 0, 0.0
-        if result is None:
-            self._rest_if_due(began)
+        self._used = 0.0
+        if result is None and (raised is None or raised is _BREATHES):
+            now = perf_counter()
+            if now > pacer.ends:
+                result = pacer.next_turn()
+            else:
+                self._used = now - began
         if raised is _BREATHES:
             self._stopped = stack
             return result
@@ -113,16 +110,6 @@ class _Paced(Coroutine[Any, Any, Any]):
             finally:
                 del outcome, raised  # the error's traceback holds this frame
         return result
-
-    def _rest_if_due(self, began: float) -> None:
-        now = perf_counter()
-        if now <= self._pacer.ends:
-            self._used = now - began
-            return
-        self._rests, self._rests_until = LOOP_TURNS - 1, now + TURN_SECONDS
-        self._turns += 1
-        if self._turns % YOUNG_TURNS == 0:
-            gc.collect(1)
 
 
 class ClockPacer(turns.Pacer):
@@ -140,6 +127,13 @@ class ClockPacer(turns.Pacer):
         """What is freed little by little."""
         self._trees: list[Any] = []
         """What is left of buried trees. They have one grave, because each grave takes turns of its own."""
+        self._queue: deque[asyncio.Future[None]] = deque()
+        """Long work that waits for its next turn. However much there is, the others come between any two turns."""
+        self._rests = 0
+        """Turns of the loop that are still left to the others, unless `_rests_until` comes first."""
+        self._rests_until = 0.0
+        self._turns = 0
+        """Those that long work has used up."""
 
     def paced(self, coroutine: Coroutine[Any, Any, T]) -> _Paced:
         """See `turns.paced`."""
@@ -158,6 +152,28 @@ class ClockPacer(turns.Pacer):
         """Its step is over."""
         if len(self._idle) < IDLE_MAX:
             self._idle.append(stack)
+
+    def next_turn(self) -> asyncio.Future[None]:
+        """What work waits for that has used up its turn."""
+        self._turns += 1
+        if self._turns % YOUNG_TURNS == 0:
+            gc.collect(1)
+        self._rests, self._rests_until = LOOP_TURNS - 2, perf_counter() + TURN_SECONDS  # it takes two to wake work
+        loop = asyncio.get_running_loop()
+        turn: asyncio.Future[None] = loop.create_future()
+        turn._asyncio_future_blocking = True  # as when it is awaited
+        if not self._queue:
+            loop.call_soon(self._give_turn)
+        self._queue.append(turn)
+        return turn
+
+    def _give_turn(self) -> None:
+        if self._rests > 0 and perf_counter() < self._rests_until:
+            self._rests -= 1
+        elif not (turn := self._queue.popleft()).done():
+            turn.set_result(None)
+        if self._queue:
+            asyncio.get_running_loop().call_soon(self._give_turn)
 
     def tried(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.tried`."""
