@@ -86,3 +86,19 @@ def test_a_long_string_may_stand_anywhere() -> None:
     for text in (f"DO '{long}'", f"SELECT '{long}'", f"COMMENT ON TABLE t IS '{long}'"):
         [statement] = parse(text)
         assert long in str(statement.node)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "INSERT INTO t VALUES " + ",".join(f"({n}, 'größe\t\"{n}\\'::text, now(), DEFAULT)" for n in range(2000)),
+        "SELECT 'ä'; " * 300 + "SELECT 1 WHERE " + " OR ".join(f"a = -{n}.5" for n in range(300)),
+    ],
+    ids=["rows", "script"],
+)
+def test_a_tree_that_is_read_in_windows_is_the_same(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shardforge.sql.parse.libpg_query._SHORT_TEXT", len(text) * 2)
+    at_once = parse(text)
+    monkeypatch.setattr("shardforge.sql.parse.libpg_query._SHORT_TEXT", 0)
+    monkeypatch.setattr("shardforge.sql.parse.statements._SKIMMED_AT_ONCE", 0)
+    assert parse(text) == at_once

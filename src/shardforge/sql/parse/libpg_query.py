@@ -14,7 +14,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from shardforge.copies import PIECE
+
 _FILE_NAMES = {"linux": "libpg_query.so", "darwin": "libpg_query.dylib", "win32": "pg_query.dll"}
+_SHORT_TEXT = 50_000
+"""Bytes whose tree has a few megabytes at most."""
 
 
 class SyntaxFailure(NamedTuple):
@@ -37,7 +41,7 @@ class _Error(ctypes.Structure):
 
 class _ParseResult(ctypes.Structure):
     _fields_ = [
-        ("parse_tree", ctypes.c_char_p),
+        ("parse_tree", ctypes.c_void_p),
         ("stderr_buffer", ctypes.c_char_p),
         ("error", ctypes.POINTER(_Error)),
     ]
@@ -81,9 +85,17 @@ def parse_json(text: bytes) -> bytes | SyntaxFailure:
     try:
         if result.error:
             return _failure(result.error)
-        return bytes(result.parse_tree)
+        return ctypes.string_at(result.parse_tree) if len(text) <= _SHORT_TEXT else _in_pieces(result.parse_tree)
     finally:
         library.pg_query_free_parse_result(result)
+
+
+def _in_pieces(address: int) -> bytes:
+    """A string of C that may have hundreds of megabytes: one copy of it would hold the interpreter."""
+    length = _library().strlen  # of the C library, which it is linked with
+    length.argtypes, length.restype = [ctypes.c_void_p], ctypes.c_size_t
+    end = address + length(address)
+    return b"".join([ctypes.string_at(at, min(PIECE, end - at)) for at in range(address, end, PIECE)])
 
 
 def deparse_protobuf(tree: bytes) -> str | SyntaxFailure:

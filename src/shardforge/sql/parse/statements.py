@@ -7,9 +7,11 @@ cached by it. Raises QueryError 42601 with PostgreSQL's message and position for
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any, TypeAlias
+from json import JSONDecoder
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -19,6 +21,8 @@ from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
+from shardforge.sql.types import json_windows
+from shardforge.sql.types.long_trees import LongList
 from shardforge.turns import breathe, bury_tree, on_thread
 
 Node: TypeAlias = dict[str, Any]
@@ -58,6 +62,17 @@ class _RawStatement(msgspec.Struct):
     stmt_len: int = 0
 
 
+class _ReadStatement(NamedTuple):
+    """The same, of a tree that was read in windows."""
+
+    stmt: Node
+    stmt_location: int = 0
+    stmt_len: int = 0
+
+
+_Found: TypeAlias = _RawStatement | _ReadStatement
+
+
 class _Tree(msgspec.Struct):
     stmts: list[_RawStatement]
 
@@ -72,6 +87,8 @@ LONG_TEXT = 10_000
 """Bytes that are parsed in a millisecond or two. Longer texts are parsed on a thread."""
 _DECODED_AT_ONCE = 100_000
 """Bytes of a tree: some two milliseconds."""
+_SKIMMED_AT_ONCE = 2_000_000
+"""Bytes of a tree in which one call finds the parts, in some three milliseconds. Larger ones are read in windows."""
 _WITH_LISTS = frozenset({"SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt"})
 """Statements that the binder reads, and nobody else."""
 _LEVELS_DIVIDED = 12
@@ -101,7 +118,7 @@ def char_position(text: str, location: int) -> int:
     return len(text.encode("utf-8")[:location].decode("utf-8", "ignore")) + 1
 
 
-def _tree(text: str, encoded: bytes) -> list[_RawStatement]:
+def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
     if b"\0" in encoded:
         raise QueryError('invalid byte sequence for encoding "UTF8": 0x00', "22021")
     result = on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
@@ -112,10 +129,20 @@ def _tree(text: str, encoded: bytes) -> list[_RawStatement]:
             else ""
         )
         raise QueryError(result.message, "42601", position=result.position, hint=hint)
-    return _decode(result).stmts
+    return _decode(result).stmts if len(result) <= _SKIMMED_AT_ONCE else _in_windows(result)
 
 
-def _node(raw: _RawStatement) -> Node:
+def _in_windows(tree: bytes) -> Sequence[_Found]:
+    try:
+        found = json_windows.decoded(JSONDecoder(), copies.decoded(tree))["stmts"]
+    except RecursionError:
+        raise too_deep() from None
+    return LongList(_ReadStatement(**statement) for statement in found)
+
+
+def _node(raw: _Found) -> Node:
+    if isinstance(raw, _ReadStatement):
+        return raw.stmt
     try:
         node: Node = _decoded(raw.stmt)
     except RecursionError:
