@@ -11,7 +11,6 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any
@@ -361,9 +360,7 @@ class Session:
             catalog.changing -= redefines
         if transaction is not None:
             self.instance.telemetry.committed(self.database)
-        await self._ended(committed=True)
-        if self.instance.announcements:
-            await asyncio.wait(self.instance.announcements)
+        await undecided.conclude(self, self._ended)
         return True
 
     @property

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.sql.catalog.tablelocks import LockOwner
@@ -47,6 +48,29 @@ async def _decision(transaction: Transaction) -> None:
         return  # cancelled again: who did that is in a hurry
     finally:
         transaction.on_end = None
+
+
+async def conclude(session: Session, end: Callable[..., Awaitable[None]]) -> None:
+    """`end` a committed transaction, and wait until the other nodes have heard of new definitions.
+
+    A cancellation comes too late: raised, it would say that nothing was done. Raises 40003 if the nodes take long then.
+    """
+    announcements, cancelled = session.instance.announcements, False
+    try:
+        await end(committed=True)
+        if announcements:
+            await asyncio.wait(announcements)
+    except asyncio.CancelledError:
+        cancelled = True
+    if not cancelled:
+        return
+    try:
+        await end(committed=True)
+        if not announcements or not (await asyncio.wait(announcements, timeout=DECISION_SECONDS))[1]:
+            return
+    except asyncio.CancelledError:
+        raise unknown_outcome() from None  # cancelled again: who did that is in a hurry
+    raise unknown_outcome()
 
 
 def leave_behind(session: Session, transaction: Transaction) -> None:

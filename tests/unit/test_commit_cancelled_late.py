@@ -1,0 +1,44 @@
+"""A cancellation behind the decision to commit does not say that nothing was done: another node would replay it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from shardforge.errors import TransactionError
+from shardforge.sql.session import undecided
+from tests.inprocess import run, running_node, session_of
+from tests.peers import until
+
+
+async def cancelled_commit(node, heard):
+    """A COMMIT that was cancelled while it waited for other nodes to hear of somebody's DDL."""
+    session = session_of(node)
+    for statement in ("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", "INSERT INTO t VALUES (1)"):
+        await run(session, statement)
+    announcement = asyncio.create_task(heard.wait())
+    node.instance.announcements.add(announcement)
+    announcement.add_done_callback(node.instance.announcements.discard)
+    commit = asyncio.create_task(session.commit())
+    await until(lambda: session.status == "I")
+    commit.cancel()
+    return commit
+
+
+async def test_it_is_answered_when_the_other_nodes_have_heard():
+    async with running_node() as node:
+        heard = asyncio.Event()
+        commit = await cancelled_commit(node, heard)
+        heard.set()
+        assert await commit
+        assert await run(session_of(node), "SELECT id FROM t") == [(1,)]
+
+
+async def test_where_they_take_long_the_outcome_is_said_to_be_unknown(monkeypatch):
+    monkeypatch.setattr(undecided, "DECISION_SECONDS", 0.01)
+    async with running_node() as node:
+        commit = await cancelled_commit(node, asyncio.Event())
+        with pytest.raises(TransactionError) as told:
+            await commit
+        assert told.value.sqlstate == "40003"
