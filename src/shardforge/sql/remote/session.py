@@ -376,7 +376,8 @@ class RemoteSession(Session):
         self._lent.discard(table)
         self._recalls += 1
         transaction = self._transaction
-        return transaction.lock_late(table) if isinstance(transaction, RemoteTransaction) else None
+        locked = transaction.lock_late(table) if isinstance(transaction, RemoteTransaction) else None
+        return locked or self._remote.late_step(table)
 
     # ---- ending ----------------------------------------------------------------------------------
 

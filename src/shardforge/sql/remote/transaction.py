@@ -6,7 +6,7 @@ writes in it, at a statement that runs there, and at the commit. They stay here 
 
 from __future__ import annotations
 
-from asyncio import CancelledError, Future
+from asyncio import CancelledError, Future, get_running_loop
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
@@ -108,6 +108,15 @@ class _Anywhere:
 _NOWHERE: Final = Router((_Anywhere(),))
 
 
+LATE_STEP_SECONDS: Final = 0.5
+"""How long a recall waits for a step. One that takes longer has arrived, and may wait for whoever recalls."""
+
+
+def _settle(future: Future[bytes]) -> None:
+    if not future.done():
+        future.set_result(b"")
+
+
 class RemoteCoordinator(Coordinator):
     """Begins the transactions of one session whose leader is another node."""
 
@@ -127,6 +136,30 @@ class RemoteCoordinator(Coordinator):
         """When the transaction began."""
         self.takes_proposals = False
         """Whether the leader knows `WaitPolicy.PROPOSE`."""
+        self._late: Sequence[int] = ()
+        """The lent tables that the step under way has the leader lock."""
+        self._recalls: list[Future[bytes]] = []
+        """Those that wait for its answer."""
+
+    async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
+        """As `Leader.ask`."""
+        self._late = step.late
+        try:
+            return await self.leader.ask(step, decides=decides)
+        finally:
+            self._late = ()
+            while self._recalls:
+                _settle(self._recalls.pop())
+
+    def late_step(self, table: int) -> Future[bytes] | None:
+        """The end of the step under way, if it locks a lent table: the answer to a recall could overtake it."""
+        if table not in self._late[::2]:
+            return None
+        loop = get_running_loop()
+        ended: Future[bytes] = loop.create_future()
+        loop.call_later(LATE_STEP_SECONDS, _settle, ended)
+        self._recalls.append(ended)
+        return ended
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """A new transaction. The leader hears of it with the first step."""
@@ -280,7 +313,7 @@ class RemoteTransaction(Transaction):
 
     async def _ask(self, request: messages.Request, decoder: Decoder[Any], *, written: bool = False) -> Any:
         """The answer to a request. Raises LeaderNeededError when the catalog has changed since the binding."""
-        answer = await self._remote.leader.ask(self._step(request, written=written))
+        answer = await self._remote.ask(self._step(request, written=written))
         if not answer:
             self.resume(wrote=False)
             raise LeaderNeededError
@@ -438,7 +471,7 @@ class RemoteTransaction(Transaction):
             return
         step = self._step(Commit(self.number), written=True)
         try:
-            answer = await self._remote.leader.ask(step, decides=True)
+            answer = await self._remote.ask(step, decides=True)
         except LeaderLostError as lost:
             raise (unknown_outcome() if lost.asked else lost) from None
         except (CancelledError, DatabaseError):
