@@ -21,6 +21,7 @@ from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads import AT_THE_LEADER, WORKLOADS
+from shardforge.sql.catalog.loans import Loans
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import RemoteTransaction
@@ -43,6 +44,11 @@ def test_nothing_is_wrong_wherever_clients_are_connected(workload: str) -> None:
         assert not report.violations, report
         remote += report.answers["remote"]
     assert remote > 50
+
+
+@pytest.mark.parametrize("seed", [13, 34])
+def test_a_recall_does_not_overtake_a_commit_and_no_commit_is_replayed(seed: int) -> None:
+    assert not simulate(seed, minutes=MINUTES, workload="ledger", anywhere=True).violations
 
 
 def test_clients_learn_what_became_of_commits_whose_leader_was_lost() -> None:
@@ -215,6 +221,8 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
     ),
     "a replay that is not compared": (1, "tickets", ("crash",), patch.object(Journal, "_compared", _whatever_comes)),
     "parents that their children do not lock": (0, "families", (), patch.object(RemoteTransaction, "lock", _unshared)),
+    "loans that are not recalled": (0, "ledger", (), patch.object(Loans, "recall", _nothing)),
+    "a recall that locks nothing": (0, "ledger", (), patch.object(RemoteTransaction, "lock_late", lambda *_: None)),
     "commits without a permit": (0, "tickets", ("crash",), _crashes_amid_permits(_nothing)),
 }
 """By name: the first seed to try, workload, faults, and what is broken."""

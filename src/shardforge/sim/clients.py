@@ -64,6 +64,11 @@ class Client:
         """The next place in the order of events."""
         return next(self._ranks)
 
+    def replays(self) -> list[int]:
+        """How many transactions each node has replayed since its start. No real client knows that."""
+        instances = [node.sessions.remote for node in self._nodes]
+        return [0 if one is None else one.telemetry.transactions_replayed_total for one in instances]
+
     async def attempt(
         self,
         work: Callable[[Session], Awaitable[T]],
