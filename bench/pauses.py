@@ -184,12 +184,13 @@ class Nodes:
             notes.write_text("", encoding="utf-8")
         context = multiprocessing.get_context("spawn")
         mine, theirs = context.Pipe()
-        options = (self._nodes[-1].dsn, long.name, self._seconds, theirs)
+        seconds = self._seconds * long.patience
+        options = (self._nodes[-1].dsn, long.name, seconds, theirs)
         process = context.Process(target=run_long, args=options, daemon=True)
         process.start()
         mine.recv()  # connected
         begun = time.perf_counter()
-        ended = mine.recv() if mine.poll(self._seconds + GRACE_SECONDS) else "silent"
+        ended = mine.recv() if mine.poll(seconds + GRACE_SECONDS) else "silent"
         took = time.perf_counter() - begun
         process.terminate()
         process.join()

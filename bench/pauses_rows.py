@@ -17,8 +17,13 @@ def _family(connection: psycopg.Connection[Any]) -> None:
     connection.execute("INSERT INTO child SELECT md5(g::text)::uuid, 0, g FROM generate_series(1, 300000) g")
 
 
-SETUP = {"family": _family}
-FAMILY = ("family",)
+def _million(connection: psycopg.Connection[Any]) -> None:
+    """A table that its statements fill, change and empty, in this order."""
+    connection.execute("DROP TABLE IF EXISTS million; CREATE TABLE million (id int PRIMARY KEY, n int)")
+
+
+SETUP = {"family": _family, "million": _million}
+FAMILY, MILLION = ("family",), ("million",)
 
 STATEMENTS = [
     Long("rank over a million rows", sql("SELECT max(r) FROM (SELECT rank() OVER (ORDER BY g) AS r FROM generate_series(1, 1000000) g) x")),
@@ -32,4 +37,7 @@ STATEMENTS = [
     Long("pg_locks, ROLLBACK TO, 300,000 rows", sql("BEGIN; SAVEPOINT a; UPDATE child SET n = 0; SELECT count(*) FROM pg_locks; ROLLBACK TO a; COMMIT"), FAMILY),
     Long("UPDATE of 300,000 rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1; COMMIT; SELECT sum(n) FROM child"), FAMILY),
     Long("ON DELETE CASCADE, 300,000 rows", sql("DELETE FROM parent; COMMIT; SELECT * FROM child LIMIT 1"), FAMILY, FAMILY),
+    Long("INSERT ... SELECT, a million rows", sql("INSERT INTO million SELECT g, 0 FROM generate_series(1, 1000000) g"), MILLION, patience=4),
+    Long("UPDATE of a million rows", sql("UPDATE million SET n = 1; COMMIT; SELECT * FROM million LIMIT 1"), MILLION, patience=4),
+    Long("DELETE of a million rows, and scans", sql("DELETE FROM million; COMMIT; " + "SELECT pg_sleep(5); SELECT * FROM million LIMIT 1; " * 12), MILLION, MILLION, patience=4),
 ]  # fmt: skip

@@ -21,6 +21,8 @@ class Long:
     needs: tuple[str, ...] = ()
     spoils: tuple[str, ...] = ()
     prepare: Callable[[psycopg.Connection[Any]], Any] | None = None
+    patience: int = 1
+    """It has so many times the `statement_timeout` of the others."""
 
 
 def sql(text: str, *params: Any) -> Run:
@@ -136,6 +138,7 @@ STATEMENTS = [
     Long("1,000 UNION ALL", sql(" UNION ALL ".join(f"SELECT {n}" for n in range(1000)))),
     Long("CASE of 2,000 branches in an UPDATE", sql(f"UPDATE small SET k = CASE id {' '.join(f'WHEN {n} THEN {n + 1}' for n in range(2000))} ELSE k END WHERE id <= 2000"), ("small",)),
     Long("VALUES of 20,000 rows", sql(f"INSERT INTO small (id, k, s) VALUES {', '.join(f'({n}, {n}, {n}::text)' for n in range(100_000, 120_000))}"), ("small",), ("small",)),
+    Long("VALUES of 100,000 rows with casts", sql(f"CREATE TEMP TABLE cast_rows (k int, s text); INSERT INTO cast_rows VALUES {', '.join(f'({n}::int, {n}::text)' for n in range(100_000))}"), patience=2),
     Long("COPY of 10 MB with backslashes", _copy(rb"\\x" + b"41" * 500 + b"\n", 10_000)),
     Long("INSERT ... SELECT, 100,000 rows", sql("INSERT INTO large SELECT id + 100000, k, s FROM large"), ("large",), ("large",)),
     Long("UPDATE, 100,000 rows", sql("UPDATE large SET k = k + 1"), ("large",), ("large",)),

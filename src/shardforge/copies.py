@@ -98,6 +98,11 @@ def slices(data: Any, size: int) -> Iterator[Any]:
         breathe()
 
 
+def _stretches(text: str, size: int) -> Iterator[str]:
+    """`slices` of a text. Compiled, `+=` lets a text grow in place only by what is known to be a text."""
+    return slices(text, size)
+
+
 def grown(pieces: Iterable[str]) -> str:
     """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
     found = ""
@@ -105,7 +110,7 @@ def grown(pieces: Iterable[str]) -> str:
         if len(piece) <= SMALL:
             found += piece
         else:
-            for some in slices(piece, PIECE):
+            for some in _stretches(piece, PIECE):
                 found += some
     return found
 
@@ -130,7 +135,7 @@ def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:
     if len(text) <= STRETCH:
         return text.translate(table)
     found = ""
-    for piece in slices(text, STRETCH):
+    for piece in _stretches(text, STRETCH):
         found += piece.translate(table)
     return found
 
@@ -267,10 +272,10 @@ def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str
     before = ""
     for some in slices(texts, TEXTS):
         for text in [separator.join(some)] if _are_short(some, separator) else some:
-            for piece in slices(before, PIECE):
+            for piece in _stretches(before, PIECE):
                 found += piece
             before = separator
-            for piece in slices(text, PIECE):
+            for piece in _stretches(text, PIECE):
                 found += piece
             breathe()
     found += last

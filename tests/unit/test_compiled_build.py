@@ -11,6 +11,7 @@ import os
 import pkgutil
 import subprocess
 import sys
+import tracemalloc
 from collections import defaultdict
 from functools import cache
 from pathlib import Path
@@ -21,6 +22,7 @@ import msgspec
 import pytest
 
 import shardforge
+from shardforge import copies
 from shardforge.adapters.clock import SystemClock
 from shardforge.telemetry import COMPILED
 from tests.inprocess import run, running_node, session_of
@@ -169,6 +171,31 @@ def test_what_was_compiled_runs() -> None:
         origin = importlib.import_module(module).__file__
         assert origin is not None
         assert not origin.endswith(".py"), module
+
+
+LONG_TEXTS = {
+    "grown": lambda text: copies.grown([text, text]),
+    "changed": lambda text: copies.changed(text, str.upper),
+    "quoted": lambda text: copies.quoted(text, repr),
+    "translated": lambda text: copies.translated(text, {120: 121}),
+    "backwards": copies.backwards,
+    "cut": lambda text: copies.cut(text, 1, len(text)),
+    "enclosed": lambda text: copies.enclosed("(", [text, "y"], text, ")"),
+}
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+@pytest.mark.parametrize("name", LONG_TEXTS)
+def test_a_long_text_grows_in_place(name: str) -> None:
+    """One that is copied for each piece is there twice for a moment, and takes the square of its length."""
+    text = "x" * (16 * copies.PIECE)
+    tracemalloc.start()
+    try:
+        made = LONG_TEXTS[name](text)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 1.5 * len(made)
 
 
 def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
