@@ -2,7 +2,7 @@
 
 A copy of 50 MB takes 25 ms, most of it for fresh memory. So one is made piece by piece, with a breath after each.
 Pieces of bytes are joined on a thread: CPython lets the interpreter go while it joins many bytes. Pieces of text are
-added to a local variable with `+=`: a string that nothing else refers to grows in place.
+added to a local variable with `+=` (`grown`): a string that nothing else refers to grows in place.
 
     copies.part(body, start, end)       body[start:end]
     copies.encoded(text)                text.encode()
@@ -16,9 +16,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
+from operator import methodcaller
 from typing import Any, Final
 
 from shardforge.turns import breathe, each, on_thread
+from shardforge.widening import ASCII, widened, width
 
 PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""
@@ -98,21 +100,23 @@ def slices(data: Any, size: int) -> Iterator[Any]:
         breathe()
 
 
-def _stretches(text: str, size: int) -> Iterator[str]:
-    """`slices` of a text. Compiled, `+=` lets a text grow in place only by what is known to be a text."""
-    return slices(text, size)
-
-
 def grown(pieces: Iterable[str]) -> str:
     """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
-    found = ""
+    found, widest = "", ASCII
+    for piece in _short(pieces):
+        if not piece.isascii() and (wider := width(piece)) > widest:
+            found, widest = widened(found, piece), wider
+        else:
+            found += piece  # compiled, this is in place only where both are declared to be texts
+    return found
+
+
+def _short(pieces: Iterable[str]) -> Iterator[str]:
     for piece in pieces:
         if len(piece) <= SMALL:
-            found += piece
+            yield piece
         else:
-            for some in _stretches(piece, PIECE):
-                found += some
-    return found
+            yield from slices(piece, PIECE)
 
 
 def changed(text: str, change: Callable[[str], str]) -> str:
@@ -123,64 +127,63 @@ def changed(text: str, change: Callable[[str], str]) -> str:
 def quoted(text: str, quote: Callable[[str], str]) -> str:
     """`quote(text)`, for a function that escapes each character by itself and puts one quotation mark at each end."""
     marks = quote("")
-    found = marks[0]
-    for piece in slices(text, STRETCH):
-        found += quote(piece)[1:-1]
-    found += marks[1]
-    return found
+    return grown(chain(marks[0], (quote(piece)[1:-1] for piece in slices(text, STRETCH)), marks[1]))
 
 
 def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:
     """`text.translate(table)`."""
-    if len(text) <= STRETCH:
-        return text.translate(table)
-    found = ""
-    for piece in _stretches(text, STRETCH):
-        found += piece.translate(table)
-    return found
+    return changed(text, methodcaller("translate", table))
 
 
 def backwards(text: str) -> str:
     """`text[::-1]`."""
     if len(text) <= PIECE:
         return text[::-1]
-    found = ""
+    return grown(_backwards(text))
+
+
+def _backwards(text: str) -> Iterator[str]:
     for end in range(len(text), 0, -PIECE):
-        found += text[max(end - PIECE, 0) : end][::-1]
+        yield text[max(end - PIECE, 0) : end][::-1]
         breathe()
-    return found
 
 
 def decoded(data: bytes) -> str:
     """`data.decode()`. Raises: UnicodeDecodeError, of all the data."""
     if len(data) <= PIECE:
         return data.decode()
-    text, start, total = "", 0, len(data)
+    return grown(_decoded(data))
+
+
+def _decoded(data: bytes) -> Iterator[str]:
+    start, total = 0, len(data)
     while start < total:
         end = min(start + PIECE, total)
         for _ in range(3):  # not amid a character
             if end < total and data[end] & 0xC0 == 0x80:
                 end += 1
         try:
-            text += data[start:end].decode()
+            piece = data[start:end].decode()
         except UnicodeDecodeError as error:
             raise UnicodeDecodeError(
                 error.encoding, data, start + error.start, start + error.end, error.reason
             ) from None
+        yield piece
         start = end
         breathe()
-    return text
 
 
 def cut(text: str, start: int, end: int) -> str:
     """`text[start:end]`."""
     if end - start <= PIECE or end - start == len(text):
         return text[start:end]
-    found = ""
+    return grown(_cut(text, start, end))
+
+
+def _cut(text: str, start: int, end: int) -> Iterator[str]:
     for at in range(start, end, PIECE):
-        found += text[at : min(at + PIECE, end)]
+        yield text[at : min(at + PIECE, end)]
         breathe()
-    return found
 
 
 def section(value: Any, start: int, end: int) -> Any:
@@ -255,6 +258,8 @@ def text_of(pieces: list[str]) -> str:
     """`"".join(pieces)`. The list is emptied, so that a large first piece can grow in place."""
     if sum(map(len, pieces)) <= PIECE:
         found = "".join(pieces)
+    elif not all(map(str.isascii, pieces)):
+        found = grown(each(pieces))
     else:
         found = pieces.pop(0)
         for piece in pieces:
@@ -268,18 +273,12 @@ def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str
     """`first + separator.join(texts) + last`."""
     if len(texts) <= TEXTS and _are_short(texts, separator):
         return first + separator.join(texts) + last
-    found = first
-    before = ""
+    return grown(chain((first,), between(_portions(texts, separator), separator), (last,)))
+
+
+def _portions(texts: Sequence[str], separator: str) -> Iterator[str]:
     for some in slices(texts, TEXTS):
-        for text in [separator.join(some)] if _are_short(some, separator) else some:
-            for piece in _stretches(before, PIECE):
-                found += piece
-            before = separator
-            for piece in _stretches(text, PIECE):
-                found += piece
-            breathe()
-    found += last
-    return found
+        yield from [separator.join(some)] if _are_short(some, separator) else some
 
 
 def _are_short(texts: Sequence[str], separator: str) -> bool:

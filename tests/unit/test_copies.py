@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import sys
+from itertools import permutations
+
 import pytest
 
-from shardforge import copies
+from shardforge import copies, widening
 
 
 @pytest.fixture(autouse=True)
@@ -32,6 +35,14 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
     with pytest.raises(UnicodeDecodeError) as pieces:
         copies.decoded(data)
     assert pieces.value.args == whole.value.args
+
+
+@pytest.mark.parametrize("pieces", list(permutations(["plain", "größe", "日本\ud800", "a😀"], 3)))
+def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tuple[str, ...], monkeypatch) -> None:
+    monkeypatch.setattr(widening, "_AT_ONCE", 2)
+    made, whole = copies.grown(pieces), "".join(pieces)
+    assert (made, hash(made), sys.getsizeof(made)) == (whole, hash(whole), sys.getsizeof(whole))
+    assert sys.getrefcount(made) == sys.getrefcount(whole)
 
 
 def test_characters_are_exchanged_in_all_pieces() -> None:

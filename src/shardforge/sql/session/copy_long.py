@@ -51,7 +51,4 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:
     """What the portions between two places become."""
-    found = ""
-    for portion in portions(text, start, end, escape):
-        found += convert(portion)
-    return found
+    return copies.grown(map(convert, portions(text, start, end, escape)))

@@ -9,9 +9,10 @@ from __future__ import annotations
 import codecs
 from collections.abc import Callable
 from functools import cache
+from itertools import chain
 from typing import TYPE_CHECKING, NoReturn
 
-from shardforge.copies import PIECE, changed, decoded, encoded, find, joined, translated
+from shardforge.copies import PIECE, changed, decoded, encoded, find, grown, joined, slices, translated
 from shardforge.errors import QueryError, unsupported
 from shardforge.turns import breathe
 
@@ -192,11 +193,8 @@ def _decoded(data: bytes, codec: str) -> str:
     """`data.decode(codec)`, with a breath after each piece. Raises: UnicodeDecodeError, perhaps of a part."""
     if len(data) <= PIECE:
         return data.decode(codec)
-    text, reader = "", codecs.getincrementaldecoder(codec)()
-    for start in range(0, len(data), PIECE):
-        text += reader.decode(data[start : start + PIECE], start + PIECE >= len(data))
-        breathe()
-    return text
+    reader = codecs.getincrementaldecoder(codec)()
+    return grown(chain(map(reader.decode, slices(data, PIECE)), map(reader.decode, [b""], [True])))
 
 
 def encode(text: str, encoding: str = UTF8) -> bytes:

@@ -155,16 +155,15 @@ class _Windows:
         return None if may_go_on else (value, start + end)
 
     def _string(self, at: int) -> tuple[str, int]:
-        found = ""
-        while True:  # in a loop with a condition, Python 3.11 copies the text at each step of the first calls
-            if self._text.startswith('"', at):
-                return found, at + 1
+        pieces: list[str] = []
+        while not self._text.startswith('"', at):
             run = _IN_STRING.match(self._text, at, at + WINDOW)
             if run is None or not run[0]:
                 raise ValueError("a string has no end")
-            found += self._decoder.decode(f'"{run[0]}"')
+            pieces.append(self._decoder.decode(f'"{run[0]}"'))
             at = run.end()
             breathe()
+        return copies.text_of(pieces), at + 1
 
     def _number(self, at: int) -> tuple[Any, int]:
         end = copies.run_end(_IN_NUMBER, self._text, at)
