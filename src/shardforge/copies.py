@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from operator import methodcaller
+from operator import itemgetter, methodcaller
 from typing import Any, Final
 
 from shardforge.turns import breathe, each, on_thread
@@ -127,7 +127,7 @@ def changed(text: str, change: Callable[[str], str]) -> str:
 def quoted(text: str, quote: Callable[[str], str]) -> str:
     """`quote(text)`, for a function that escapes each character by itself and puts one quotation mark at each end."""
     marks = quote("")
-    return grown(chain(marks[0], (quote(piece)[1:-1] for piece in slices(text, STRETCH)), marks[1]))
+    return grown(chain(marks[0], map(itemgetter(slice(1, -1)), map(quote, slices(text, STRETCH))), marks[1]))
 
 
 def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:

@@ -187,7 +187,7 @@ class LockTable:
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
         """(key, transaction, strength, granted) of every lock and waiter. Others run meanwhile, where they are many."""
-        for key in chain.from_iterable(each(list(part)) for part in self._rows.parts()):
+        for key in chain.from_iterable(map(each, map(list, self._rows.parts()))):
             row = self._rows.get(key)
             if isinstance(row, _Row):
                 found = [(key, txn, strength, True) for txn, strength in row.holders.items()]

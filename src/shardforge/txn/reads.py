@@ -8,18 +8,21 @@ keys included, for rule R3.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from itertools import islice
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.keytables import KeyTable
-from shardforge.shard.command import Intent, decode_intent
+from shardforge.shard.command import Intent, decode_intent, intent_at
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Outline
+from shardforge.storage.large_values import is_stub
 from shardforge.storage.newest_cache import Entry
 from shardforge.turns import each
 from shardforge.txn.participant import Participant
@@ -149,8 +152,10 @@ async def intents_in(
     """The intents of a span in key order, or against it; of a shard that is led here without waiting."""
     if participant.remote is None:
         engine = participant.replica.engine
-        for key, data in mvcc.intents(engine, start, end, reverse=reverse):
-            yield key, decode_intent(data)
+        for key, data in _stored_intents(engine, start, end, reverse=reverse):
+            intent = intent_at(engine, key) if is_stub(data) else decode_intent(data)
+            if intent is not None:  # else it has just become a version
+                yield key, intent
         return
     low, high = b"i" + start, b"i" + end
     if reverse:
@@ -160,6 +165,18 @@ async def intents_in(
     async for page in participant.remote.pages(low, high, INTENTS_A_PAGE):
         for key, data in page:
             yield key[1:], decode_intent(data)
+
+
+def _stored_intents(engine: Engine, start: bytes, end: bytes, *, reverse: bool) -> Iterable[tuple[bytes, bytes]]:
+    """With the stubs of large values. Only such a scan, and only forwards, stops at the end of its span.
+
+    Any other one steps over all removed intents beyond it, in one call.
+    """
+    forwards = mvcc.intents(Outline(engine), start, end)
+    if not reverse:
+        return forwards
+    few = list(islice(forwards, 2 * INTENTS_MAX))
+    return few[::-1] if len(few) < 2 * INTENTS_MAX else mvcc.intents(Outline(engine), start, end, reverse=True)
 
 
 async def moved(participant: Participant) -> None:

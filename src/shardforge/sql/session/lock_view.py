@@ -14,6 +14,7 @@ from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.advisory import Tag
+from shardforge.turns import breathe
 from shardforge.txn.locks import LockStrength
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ def table_finder(snapshot: CatalogSnapshot) -> Callable[[bytes], int | None]:
     """A function from a row's key to the oid of its table."""
     spans: list[tuple[bytes, bytes, Callable[[bytes], bool] | None, int]] = []
     for table in snapshot.tables():
+        breathe()
         space = IndexSpace(table, table.indexes[0])
         spans += [(start, end, space.owner(), table.id) for start, end in space.whole()]
     exact = {start: table for start, _, owns, table in spans if owns is None}
