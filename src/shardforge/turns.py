@@ -15,9 +15,10 @@ does nothing, and `Run.breathe` yields by counting rows, so that a run can be re
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, TypeVar
 
@@ -50,6 +51,10 @@ class Pacer:
 
     def breathe(self) -> None:
         """See `breathe`."""
+
+    def next_turn(self) -> Awaitable[None]:
+        """See `next_turn`."""
+        return asyncio.sleep(0)
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         """See `on_thread`."""
@@ -116,6 +121,11 @@ def breathe() -> None:
     _pacer.breathe()
 
 
+def next_turn() -> Awaitable[None]:
+    """What work awaits that is not paced, and knows by itself that its turn is over."""
+    return _pacer.next_turn()
+
+
 def on_thread(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, which lets the interpreter go, while the others have their turns. Raises: as `breathe`."""
     return _pacer.on_thread(function, *args)
@@ -179,8 +189,18 @@ def bury(rows: list[Any], weight: int = 1) -> None:
 
 
 def bury_tree(tree: Any) -> None:
-    """The same for lists and dictionaries in one another."""
+    """The same for objects in one another."""
     _pacer.bury_tree(tree)
+
+
+class Burial:
+    """Buries a tree when it goes itself: the field of an object that has the tree in another one."""
+
+    def __init__(self, tree: Any) -> None:
+        self._tree = tree
+
+    def __del__(self) -> None:
+        bury_tree(self._tree)
 
 
 def parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:

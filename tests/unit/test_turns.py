@@ -8,7 +8,9 @@ import random
 import threading
 import weakref
 from collections.abc import Iterator
+from functools import partial
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
@@ -126,6 +128,29 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
     assert [number for number in order if number is not None] == [0, 1, 2] * 3
     places = [place for place, number in enumerate(order) if number is not None]
     assert all(behind - place >= pacing.LOOP_TURNS for place, behind in pairwise(places[:7]))
+
+
+async def test_work_that_is_not_paced_may_wait_for_its_next_turn() -> None:
+    async def work() -> None:
+        await turns.next_turn()
+
+    assert await counting(asyncio.ensure_future(work())) > 1
+
+
+async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial_goes() -> None:
+    class Leaf:
+        """Counted as long as it is there."""
+
+    leaves = [Leaf() for _ in range(3 * pacing.BURIED_AT_ONCE)]
+    alive, shared = weakref.WeakSet(leaves), [leaves[0]]
+    burial = turns.Burial(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
+    del leaves, burial
+    left = [len(alive)]
+    while len(alive) > 1:
+        await asyncio.sleep(0)
+        left.append(len(alive))
+    assert len(set(left)) > 3
+    assert list(alive) == shared
 
 
 async def test_many_rows_are_freed_little_by_little() -> None:

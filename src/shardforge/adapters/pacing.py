@@ -98,6 +98,7 @@ class _Paced(Coroutine[Any, Any, Any]):
             now = perf_counter()
             if now > pacer.ends:
                 result = pacer.next_turn()
+                result._asyncio_future_blocking = True  # as when it is awaited
             else:
                 self._used = now - began
         if raised is _BREATHES:
@@ -154,14 +155,13 @@ class ClockPacer(turns.Pacer):
             self._idle.append(stack)
 
     def next_turn(self) -> asyncio.Future[None]:
-        """What work waits for that has used up its turn."""
+        """See `turns.next_turn`."""
         self._turns += 1
         if self._turns % YOUNG_TURNS == 0:
             gc.collect(1)
         self._rests, self._rests_until = LOOP_TURNS - 2, perf_counter() + TURN_SECONDS  # it takes two to wake work
         loop = asyncio.get_running_loop()
         turn: asyncio.Future[None] = loop.create_future()
-        turn._asyncio_future_blocking = True  # as when it is awaited
         if not self._queue:
             loop.call_soon(self._give_turn)
         self._queue.append(turn)
@@ -319,3 +319,5 @@ def _free_last(left: list[Any]) -> None:
             left.extend([item.popitem() for _ in range(turns.ROWS)])
     elif type(item) is tuple:
         left.extend(item)
+    elif gc.is_tracked(item) and not hasattr(item, "__del__"):  # one that has it takes care of itself
+        left.extend(gc.get_referents(item))

@@ -51,7 +51,7 @@ UNNAMED_PORTAL: Final = b"P\0"
 WHOLE_PORTAL: Final = b"\0\0\0\0\0"
 """What Execute mostly asks for: all rows of the unnamed portal."""
 
-TURN_NS: Final = 5_000_000
+TURN_NS: Final = 2_000_000
 """So long one client's messages are answered before others have their turn."""
 TURN_MESSAGES: Final = 8
 """How often it is looked at the clock."""
@@ -124,7 +124,7 @@ class Conversation:
                     await output.drained()
                 elif self._now_ns() > self._turn_ends:
                     if self._turn_ends:
-                        await asyncio.sleep(0)
+                        await (turns.next_turn() if len(self._connection.coming) > TURN_MESSAGES else asyncio.sleep(0))
                     self._turn_ends = self._now_ns() + TURN_NS
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.bind.arrays import bind_row_items
 from shardforge.sql.bind.casts import coerce_boolean, resolve_unknown
@@ -56,7 +57,7 @@ from shardforge.sql.bind.with_clause import bind_with, wrap_with
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.parse.literal_rows import LiteralRows
 from shardforge.sql.types import oids
-from shardforge.turns import breathe
+from shardforge.turns import breathe, each
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
 
@@ -254,11 +255,11 @@ def _from_values(
     kept: list[int] = []
     for offset, column in enumerate(targets):
         breathe()
-        parts = [row[offset] for row in values.rows]
+        parts = (row[offset] for row in each(values.rows))
         if _takes_default(scope, column, all(part is None for part in parts), override):
             continue
         kept.append(offset)
-    rows = []
+    rows: list[tuple[Expression, ...]] = Pile()
     for row, at in zip(values.rows, values.sites, strict=True):
         breathe()
         made: list[Expression] = []
@@ -275,16 +276,16 @@ def _from_values(
     if scope.has_srf:
         scope.has_srf = False
         return ProjectSet(ONE_ROW, tuple(zip(ids, rows[0], strict=True))), ids, chosen
-    return Values(ids, tuple(rows)), ids, chosen
+    return Values(ids, tuple(each(rows))), ids, chosen
 
 
 def _bind_value_rows(scope: Scope, lists: list[Node]) -> _Values:
     before, scope.clause = scope.clause, "insert" if len(lists) == 1 else "values"
-    rows: list[list[Expression | None]] = []
-    sites: list[list[int | None]] = []
-    for each in lists:
+    rows: list[list[Expression | None]] = Pile()
+    sites: list[list[int | None]] = Pile()
+    for listed in lists:
         breathe()
-        items = each["List"]["items"]
+        items = listed["List"]["items"]
         row: list[Expression | None] = []
         at: list[int | None] = []
         for item in items:

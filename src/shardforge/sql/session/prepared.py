@@ -17,6 +17,7 @@ from shardforge.sql.session.table_use import TableUse
 
 if TYPE_CHECKING:
     from shardforge.sql.session.rules import Step
+from shardforge.turns import Burial
 
 
 @dataclass(slots=True)
@@ -45,6 +46,8 @@ class Prepared:
     """See `BindEnvironment`."""
     steps: tuple[Step, ...] | None = None
     """Where rules hold for it: the statements that are carried out, perhaps none."""
+    burial: Burial | None = None
+    """Of the executable, where the text is long."""
 
     @property
     def node(self) -> dict[str, Any]:

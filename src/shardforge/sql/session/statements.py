@@ -18,11 +18,13 @@ from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import compile_plan
 from shardforge.sql.parse import Statement
+from shardforge.sql.parse.statements import LONG_TEXT
 from shardforge.sql.plan import plan
 from shardforge.sql.session import rules
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.table_use import tables_used
+from shardforge.turns import Burial, bury_tree
 
 PLANNABLE = {
     "SelectStmt": "select",
@@ -143,12 +145,16 @@ def planned(
     catalog = environment.catalog
     plan_ = plan(bound, catalog, replica=environment.settings.replica)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
+    executable, burial = compile_plan(plan_), None
+    if len(statement.text) > LONG_TEXT:
+        bury_tree([bound, plan_])
+        burial = Burial(executable)
     return Prepared(
         statement,
         kind_of(statement.node),
         types,
         plan_.columns,
-        compile_plan(plan_),
+        executable,
         catalog.version,
         environment.settings.binding,
         declared_types,
@@ -156,6 +162,7 @@ def planned(
         variables=environment.variables,
         needs=environment.needs.listed(),
         parameter_domains=environment.parameter_domains,
+        burial=burial,
     )
 
 
