@@ -63,8 +63,8 @@ def unknown_outcome() -> TransactionError:
 
 LARGE = 4_000
 """Writes of a transaction whose commit lets others run between its steps."""
-STEP = 2_000
-"""So many keys one step looks at: a few milliseconds."""
+STEP = 1_000
+"""So many keys one step looks at, or one command has: a few milliseconds."""
 
 
 class CommitProcess:
