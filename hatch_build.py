@@ -38,7 +38,7 @@ COMPILED: Final = {
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
         "asides backend connection conversation extended flow frontend journal output remote "
-        "remote_statements rows upstream"
+        "remote_statements rows statement_timer upstream"
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
     "sql.catalog": "following store tablelocks",

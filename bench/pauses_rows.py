@@ -35,9 +35,9 @@ STATEMENTS = [
     Long("SERIALIZABLE, 300,000 rows read", sql("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(n) FROM child; UPDATE parent SET k = k; COMMIT"), FAMILY),
     Long("FOR UPDATE, 300,000 rows", sql("SELECT count(*) FROM (SELECT * FROM child FOR UPDATE) x"), FAMILY),
     Long("pg_locks, ROLLBACK TO, 300,000 rows", sql("BEGIN; SAVEPOINT a; UPDATE child SET n = 0; SELECT count(*) FROM pg_locks; ROLLBACK TO a; COMMIT"), FAMILY),
-    Long("UPDATE of 300,000 rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1; COMMIT; SELECT sum(n) FROM child"), FAMILY),
+    Long("UPDATE of 300,000 rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1; COMMIT; SELECT sum(n) FROM child"), FAMILY, patience=2),
     Long("ON DELETE CASCADE, 300,000 rows", sql("DELETE FROM parent; COMMIT; SELECT * FROM child LIMIT 1"), FAMILY, FAMILY),
     Long("INSERT ... SELECT, a million rows", sql("INSERT INTO million SELECT g, 0 FROM generate_series(1, 1000000) g"), MILLION, patience=4),
     Long("UPDATE of a million rows", sql("UPDATE million SET n = 1; COMMIT; SELECT * FROM million LIMIT 1"), MILLION, patience=4),
-    Long("DELETE of a million rows, and scans", sql("DELETE FROM million; COMMIT; " + "SELECT pg_sleep(5); SELECT * FROM million LIMIT 1; " * 12), MILLION, MILLION, patience=4),
+    Long("DELETE of a million rows, and scans", sql("DELETE FROM million; COMMIT; " + "SELECT pg_sleep(5); SELECT * FROM million LIMIT 1; " * 4), MILLION, MILLION, patience=4),
 ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""statement_timeout in the extended protocol."""
+"""statement_timeout for the messages of one statement, and for the statements of one message."""
 
 from __future__ import annotations
 
@@ -26,4 +26,15 @@ async def test_bind_and_execute_share_one_timeout(monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(Extended, "bind", slowly)
         with pytest.raises(asyncpg.QueryCanceledError):
             await statement.fetch()
+        await client.close()
+
+
+async def test_each_statement_of_a_simple_query_has_its_own_timeout() -> None:
+    async with running_node() as node:
+        client = await asyncpg.connect(host="127.0.0.1", port=node.address[1], user="shardforge")
+        await client.execute("SET statement_timeout = 1000")
+        await client.execute("SELECT pg_sleep(0.05); " * 22)
+        await client.execute("SET statement_timeout = 0; SELECT pg_sleep(1.05)")
+        with pytest.raises(asyncpg.QueryCanceledError):
+            await client.execute("SET statement_timeout = 50; SELECT pg_sleep(60)")
         await client.close()

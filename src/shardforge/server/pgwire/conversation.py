@@ -27,6 +27,7 @@ from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.startup import Closed
+from shardforge.server.pgwire.statement_timer import StatementTimer
 from shardforge.server.pgwire.succession import Estate, has_begun
 from shardforge.server.sessions import TermEndedError
 from shardforge.sql.parse.backslashes import with_escapes
@@ -86,8 +87,7 @@ class Conversation:
         """What has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
-        self._spent = 0.0
-        """Seconds of its timeout that a statement has used before its Execute."""
+        self._timer = StatementTimer(connection.loop, connection.interrupt)
         self._kind = "other"
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
@@ -371,12 +371,7 @@ class Conversation:
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
         """Run with the statement timeout; a cancellation becomes the error that explains it."""
         connection = self._connection
-        timeout_ms = self.session.settings.statement_timeout_ms
-        timer, begun = None, 0.0
-        if timeout_ms:
-            reason = QueryError("canceling statement due to statement timeout", "57014")
-            begun = connection.loop.time() - self._spent
-            timer = connection.loop.call_at(begun + timeout_ms / 1000, connection.interrupt, reason)
+        self._timer.start(self.session.settings.statement_timeout_ms)
         if self._timeout is not None:
             self._timeout.cancel()
             self._timeout = None
@@ -400,9 +395,7 @@ class Conversation:
             raise internal_error(error) from error
         finally:
             self.running = False
-            if timer is not None:
-                timer.cancel()
-                self._spent = connection.loop.time() - begun if kind in (PARSE, BIND) else 0.0
+            self._timer.stop(goes_on=kind in (PARSE, BIND))
             connection.settle()
 
     def _tell_news(self, *, ran: bool = False) -> None:
@@ -427,7 +420,7 @@ class Conversation:
         self.output.mark_due()
 
     def _ready(self) -> None:
-        session, self._spent = self.session, 0.0
+        session, self._timer.spent = self.session, 0.0
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
@@ -513,6 +506,9 @@ class Conversation:
                     output.row_description(outcome.columns, ())
                 await output.send_outcome(outcome, outcome.columns, ())
             self._log.done(session, prepared.kind, perf_counter() - begun)
+            if self.running:  # else nothing has waited yet, and `_guarded` is still to come
+                self._timer.stop()
+                self._timer.start(session.settings.statement_timeout_ms)
         if empty:
             output.add(backend.EMPTY_QUERY)
 
@@ -550,7 +546,7 @@ class Conversation:
         session.begin_statement(prepared.text)
         if not self._extended.execute_now(portal, rows_max):
             return False
-        self._spent = 0.0
+        self._timer.spent = 0.0
         self._log.done(session, prepared.kind, perf_counter() - begun)
         return True
 
