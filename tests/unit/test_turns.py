@@ -17,6 +17,7 @@ import pytest
 from shardforge import turns
 from shardforge.adapters import pacing
 from shardforge.node import Node
+from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
 from shardforge.sql.types.long_trees import LongList
@@ -128,6 +129,19 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
     assert [number for number in order if number is not None] == [0, 1, 2] * 3
     places = [place for place, number in enumerate(order) if number is not None]
     assert all(behind - place >= pacing.LOOP_TURNS for place, behind in pairwise(places[:7]))
+
+
+async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
+    async def work() -> None:
+        for _ in range(100):
+            turns.breathe()
+
+    loop = asyncio.get_running_loop()
+    ended: asyncio.Future[BaseException | None] = loop.create_future()
+    flow = Flow(turns.paced(work()), loop, ended.set_result)
+    flow.start()
+    flow.cancel()
+    assert isinstance(await ended, asyncio.CancelledError)
 
 
 async def test_work_that_is_not_paced_may_wait_for_its_next_turn() -> None:

@@ -44,13 +44,15 @@ _BREATHES: Final = object()
 class _Paced(Coroutine[Any, Any, Any]):
     """A coroutine whose steps may stop amid synchronous work."""
 
-    __slots__ = ("_coroutine", "_pacer", "_stopped", "_used")
+    __slots__ = ("_coroutine", "_pacer", "_stopped", "_turn", "_used")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], pacer: ClockPacer) -> None:
         self._coroutine = coroutine
         self._pacer = pacer
         self._stopped: Stack | None = None
         """Where the step that is under way breathes."""
+        self._turn: asyncio.Future[None] | None = None
+        """Its next one, while it waits for that."""
         self._used = 0.0
         """Seconds of its turn that it has used in steps between which it waited for nothing."""
 
@@ -62,6 +64,8 @@ class _Paced(Coroutine[Any, Any, Any]):
 
     def send(self, value: Any) -> Any:
         """Go on where it is."""
+        if self._turn is not None and self._turn.cancelled():  # a task throws that in, a flow leaves it to who waits
+            return self.throw(asyncio.CancelledError())
         stack, self._stopped = self._stopped, None
         if stack is None:
             return self._go_on(self._pacer.stack(), self._coroutine.send, (value,))
@@ -83,7 +87,7 @@ class _Paced(Coroutine[Any, Any, Any]):
 
     def _go_on(self, stack: Stack, *work: Any, error: BaseException | None = None) -> Any:
         pacer = self._pacer
-        outer = pacer.running
+        outer, self._turn = pacer.running, None
         stack.caller = getcurrent()
         pacer.running = stack
         began = perf_counter() - self._used
@@ -97,7 +101,7 @@ class _Paced(Coroutine[Any, Any, Any]):
         if result is None and (raised is None or raised is _BREATHES):
             now = perf_counter()
             if now > pacer.ends:
-                result = pacer.next_turn()
+                result = self._turn = pacer.next_turn()
                 result._asyncio_future_blocking = True  # as when it is awaited
             else:
                 self._used = now - began
