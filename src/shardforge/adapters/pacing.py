@@ -323,5 +323,5 @@ def _free_last(left: list[Any]) -> None:
             left.extend([item.popitem() for _ in range(turns.ROWS)])
     elif type(item) is tuple:
         left.extend(item)
-    elif gc.is_tracked(item) and not hasattr(item, "__del__"):  # one that has it takes care of itself
+    elif gc.is_tracked(item) and not hasattr(type(item), "__del__"):  # one that has it takes care of itself
         left.extend(gc.get_referents(item))
