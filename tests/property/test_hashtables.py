@@ -36,6 +36,6 @@ def test_only_a_large_dictionary_is_divided(pacer):
 
 
 def test_the_parts_are_not_full_at_the_same_time():
-    sizes = [len(part) for part in key_set(range(10 * hashtables.SLOTS))._parts]
+    sizes = [len(part) for part in key_set(range(10 * hashtables.SLOTS)).parts]
     assert max(sizes) > 1.9 * min(sizes)
     assert max(map(sizes.count, sizes)) < len(sizes) // 10

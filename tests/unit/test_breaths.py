@@ -72,7 +72,7 @@ def test_writes_that_have_become_intents_are_forgotten(pacer: Counting) -> None:
     keys = [b"%d" % number for number in range(COUNT)]
     for key in keys:
         writes.set(key, b"")
-    writes.became_intents(keys, keys)
+    writes.became_intents([(key, b"") for key in keys], keys)
     assert not writes.values
     assert pacer.breaths >= COUNT // turns.ROWS
 
