@@ -39,6 +39,8 @@ TRIES = 5
 RETRY_SECONDS = 0.02
 GRACE_SECONDS = 10
 """How long after its timeout a statement may go on before the node counts as silent."""
+SCRIPT_TIMEOUTS = 3
+"""Each statement of a script has its own timeout: all of them may take so many."""
 
 
 @dataclass(frozen=True)
@@ -190,7 +192,7 @@ class Nodes:
         process.start()
         mine.recv()  # connected
         begun = time.perf_counter()
-        ended = mine.recv() if mine.poll(seconds + GRACE_SECONDS) else "silent"
+        ended = mine.recv() if mine.poll(SCRIPT_TIMEOUTS * seconds + GRACE_SECONDS) else "silent"
         took = time.perf_counter() - begun
         process.terminate()
         process.join()
