@@ -19,8 +19,8 @@ from itertools import chain
 from operator import itemgetter, methodcaller
 from typing import Any, Final
 
+from shardforge.text_moves import ASCII, LONG, moved, width
 from shardforge.turns import breathe, each, on_thread
-from shardforge.widening import ASCII, widened, width
 
 PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""
@@ -104,8 +104,9 @@ def grown(pieces: Iterable[str]) -> str:
     """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
     found, widest = "", ASCII
     for piece in _short(pieces):
-        if not piece.isascii() and (wider := width(piece)) > widest:
-            found, widest = widened(found, piece), wider
+        before, widest = widest, widest if piece.isascii() else max(widest, width(piece))
+        if widest > before or len(found) < LONG <= len(found) + len(piece):
+            found = moved(found, piece, widest)
         else:
             found += piece  # compiled, this is in place only where both are declared to be texts
     return found

@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from shardforge import copies, widening
+from shardforge import copies, text_moves
 
 
 @pytest.fixture(autouse=True)
@@ -39,10 +39,18 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
 
 @pytest.mark.parametrize("pieces", list(permutations(["plain", "größe", "日本\ud800", "a😀"], 3)))
 def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tuple[str, ...], monkeypatch) -> None:
-    monkeypatch.setattr(widening, "_AT_ONCE", 2)
+    monkeypatch.setattr(text_moves, "_AT_ONCE", 2)
     made, whole = copies.grown(pieces), "".join(pieces)
     assert (made, hash(made), sys.getsizeof(made)) == (whole, hash(whole), sys.getsizeof(whole))
     assert sys.getrefcount(made) == sys.getrefcount(whole)
+
+
+@pytest.mark.parametrize("letter", "aä日😀")
+def test_a_text_that_has_got_pages_of_its_own_is_the_same_as_any_other(letter: str) -> None:
+    pieces = [letter * 60_000, "b" * 60_000] * 20
+    made, whole = copies.grown(pieces), "".join(pieces)
+    assert len(made) > text_moves.LONG
+    assert (made == whole, hash(made), sys.getsizeof(made)) == (True, hash(whole), sys.getsizeof(whole))
 
 
 def test_characters_are_exchanged_in_all_pieces() -> None:

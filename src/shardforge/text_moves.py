@@ -1,13 +1,14 @@
-"""A long text that gets its first wider character, without a long turn of the event loop (`turns`).
+"""A growing text that moves to other memory in pieces, where `+=` would move it in one long turn (`turns`).
 
 Python keeps all characters of a text in as many bytes as its widest needs. So `text += "é"` copies all of a text that
-was ASCII, in one call, and an emoji makes it four times as large. Python itself has no way to do that in pieces.
+was ASCII, and an emoji makes it four times as large. And glibc copies a text that has outgrown a free part of its heap,
+but never one that has pages of its own.
 """
 
 from __future__ import annotations
 
 import ctypes
-from ctypes import c_ssize_t, c_uint32, c_void_p, py_object, pythonapi
+from ctypes import POINTER, byref, c_int, c_ssize_t, c_uint32, c_void_p, py_object, pythonapi
 from typing import Final
 
 from shardforge.turns import breathe
@@ -18,11 +19,16 @@ _PLANE: Final = 0xFFFF
 _ALL: Final = 0x10FFFF
 _AT_ONCE: Final = 1 << 18
 """Characters."""
+LONG: Final = 1 << 21
+"""A text of so many characters gets pages of its own."""
+_ROOM: Final = 1 << 27
+"""Characters for which the heap has no free part. Their pages are given back before they are touched."""
 
 _new = ctypes.PYFUNCTYPE(c_void_p, c_ssize_t, c_uint32)(("PyUnicode_New", pythonapi))
 _copy = ctypes.PYFUNCTYPE(c_ssize_t, c_void_p, c_ssize_t, py_object, c_ssize_t, c_ssize_t)(
     ("PyUnicode_CopyCharacters", pythonapi)
 )
+_resize = ctypes.PYFUNCTYPE(c_int, POINTER(c_void_p), c_ssize_t)(("PyUnicode_Resize", pythonapi))
 _release = ctypes.PYFUNCTYPE(None, c_void_p)(("Py_DecRef", pythonapi))
 
 
@@ -37,10 +43,13 @@ def width(text: str) -> int:
     return _LATIN1
 
 
-def widened(text: str, piece: str) -> str:
-    """`text + piece`, where the piece is short, and has a greater `width` than the text."""
-    made = _new(len(text) + len(piece), width(piece))  # an address: a text that Python refers to cannot be filled
+def moved(text: str, piece: str, widest: int) -> str:
+    """`text + piece`, where the piece is short, and the greater `width` of the two is `widest`."""
+    length = len(text) + len(piece)
+    room = length if length < LONG else max(length, _ROOM)
+    made = c_void_p(_new(room, widest))  # an address: a text that Python refers to cannot be filled
     try:
+        _resize(byref(made), length)
         for at in range(0, len(text), _AT_ONCE):
             _copy(made, at, text, at, min(_AT_ONCE, len(text) - at))
             breathe()
