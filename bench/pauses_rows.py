@@ -22,8 +22,15 @@ def _million(connection: psycopg.Connection[Any]) -> None:
     connection.execute("DROP TABLE IF EXISTS million; CREATE TABLE million (id int PRIMARY KEY, n int)")
 
 
-SETUP = {"family": _family, "million": _million}
-FAMILY, MILLION = ("family",), ("million",)
+def _resolved(connection: psycopg.Connection[Any]) -> None:
+    """Rows that were intents a moment ago. RocksDB has not compacted those yet."""
+    connection.execute("DROP TABLE IF EXISTS resolved; CREATE TABLE resolved (id int PRIMARY KEY)")
+    connection.execute("INSERT INTO resolved SELECT generate_series(1, 300000)")
+    connection.execute("SELECT pg_sleep(10)")  # they are resolved after the COMMIT is answered
+
+
+SETUP = {"family": _family, "million": _million, "resolved": _resolved}
+FAMILY, MILLION, RESOLVED = ("family",), ("million",), ("resolved",)
 
 STATEMENTS = [
     Long("rank over a million rows", sql("SELECT max(r) FROM (SELECT rank() OVER (ORDER BY g) AS r FROM generate_series(1, 1000000) g) x")),
@@ -37,6 +44,7 @@ STATEMENTS = [
     Long("pg_locks, ROLLBACK TO, 300,000 rows", sql("BEGIN; SAVEPOINT a; UPDATE child SET n = 0; SELECT count(*) FROM pg_locks; ROLLBACK TO a; COMMIT"), FAMILY),
     Long("UPDATE of 300,000 rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1; COMMIT; SELECT sum(n) FROM child"), FAMILY, patience=2),
     Long("ON DELETE CASCADE, 300,000 rows", sql("DELETE FROM parent; COMMIT; SELECT * FROM child LIMIT 1"), FAMILY, FAMILY),
+    Long("scans over 300,000 removed intents", sql("BEGIN; INSERT INTO resolved SELECT g FROM generate_series(-60000, -1) g; SELECT count(*) FROM resolved; SELECT * FROM resolved ORDER BY id DESC LIMIT 1; COMMIT"), RESOLVED, RESOLVED),
     Long("INSERT ... SELECT, a million rows", sql("INSERT INTO million SELECT g, 0 FROM generate_series(1, 1000000) g"), MILLION, patience=4),
     Long("UPDATE of a million rows", sql("UPDATE million SET n = 1; COMMIT; SELECT * FROM million LIMIT 1"), MILLION, patience=4),
     Long("DELETE of a million rows, and scans", sql("DELETE FROM million; COMMIT; " + "SELECT pg_sleep(5); SELECT * FROM million LIMIT 1; " * 4), MILLION, MILLION, patience=4),

@@ -133,8 +133,8 @@ def test_garbage_is_what_no_reader_from_the_horizon_on_sees(
         touched = set()
         while at is not None:
             garbage = mvcc.garbage(engine, at, end, horizon, pairs_max)
-            engine.write(garbage.batch)
-            touched.update(garbage.keys)
+            engine.write([(key, None) for key in garbage.keys])
+            touched.update(map(mvcc.key_of, garbage.keys))
             assert garbage.resume is None or garbage.resume > at or at == b""
             at = garbage.resume
         left = set(mvcc.versions_in(engine, b"", b"\xff", 0, INFINITY))

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from itertools import pairwise
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from shardforge.ids import META_SHARD
+from shardforge.shard.remote.calls import Head, Sweep
+from shardforge.shard.remote.service import ShardService
 from shardforge.storage import mvcc
 from shardforge.txn import garbage
 from tests.inprocess import run, running_node, session_of
@@ -71,18 +75,34 @@ async def test_of_many_deleted_rows_a_few_stay_for_a_while_and_nobody_sees_them(
         assert await table.much_later() == []
 
 
-async def test_a_sweep_leaves_stones_too():
+@pytest.mark.parametrize("remote", [False, True])
+async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(remote, monkeypatch):
+    monkeypatch.setattr(garbage, "SWEEP_PAUSE_SECONDS", 0)
     async with running_node() as node:
         table = Table(node)
         await table.change(*FILL, "DELETE FROM t")
-        before = table.versions()
-        for queue in table.store.garbage._queues.values():
+        before, collector = table.versions(), table.store.garbage
+        for queue in collector._queues.values():
             queue.clear()  # as after a restart
-        table.store.garbage._retention_us = 0
-        await table.store.garbage.sweep(table.shard)
-        assert longest_run(before, await table.collected()) < len(before) / 4
+        collector._retention_us = 0
+        shard = as_led_elsewhere(table) if remote else table.shard
+        await collector.sweep(shard)
+        after = await table.collected()
+        assert 0 < len(after) < len(before) / 10
+        assert longest_run(before, after) < len(before) / 4
         assert await run(table.session, "SELECT * FROM t") == []
-        assert await table.much_later() == []
+        assert collector._unswept[table.shard.replica.id] > table.store.oracle.last
+        await collector.sweep(shard)
+        assert await table.collected() == []
+
+
+def as_led_elsewhere(table):
+    """The shard, with its sweeps answered as for another node."""
+    replica = table.shard.replica
+    service = ShardService(table.store.host, Mock(), table.store._blocking, Mock())
+    head = Head(replica.id, table.store.serving_term, replica.descriptor.epoch, 0)
+    remote = SimpleNamespace(sweep=lambda *asked: service.answer(Sweep(head, *asked)))
+    return SimpleNamespace(remote=remote, replica=replica, descriptor=replica.descriptor, term=1)
 
 
 async def test_garbage_that_was_noted_before_a_split_is_collected_in_both_shards(monkeypatch):

@@ -52,6 +52,7 @@ from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Sparse
 from shardforge.turns import in_turns
 
 _log = logging.getLogger("shardforge.shard")
@@ -387,9 +388,9 @@ class Replica(GroupMember):
             return
         since_us = self._now_us()
         opened = await self.room.found_for(lambda: self._blocking.run(lambda: fork(self.files, found, self.engine)))
-        begins = self.leader_term == entry.term and found.leader == self._with.node
-        span = found.child.span
-        leads = begins and next(mvcc.intents(self.engine, span.start, span.end), None) is None
+        span, begins = found.child.span, found.leader == self._with.node
+        clean = begins and not await in_turns(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
+        leads = clean and self.leader_term == entry.term
         self._apply(entry, found)
         self.descriptor = found.parent
         self._record_due = True

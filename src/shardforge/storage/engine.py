@@ -78,6 +78,17 @@ class InTurns:
         self.scan = engine.scan_in_turns
 
 
+class Sparse:
+    """An engine as a reader of intents and records, most of which are removed soon. Large values are stubs."""
+
+    __slots__ = ("first", "get", "scan")
+
+    def __init__(self, engine: Engine) -> None:
+        self.get = engine.get
+        self.first = engine.first_stub
+        self.scan = engine.scan_sparse
+
+
 class Snapshot(Reader, Protocol):
     """The engine's state at one moment; later writes do not show."""
 
@@ -102,6 +113,10 @@ class Engine(Reader, Protocol):
 
     def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """As `scan`, but others have their turns while a large value is read."""
+        ...
+
+    def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """As `scan_stubs`, where many keys were removed. Others have their turns, and their writes may show."""
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:

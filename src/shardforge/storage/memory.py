@@ -155,6 +155,7 @@ class MemoryEngine:
     first_stub = first
     scan_stubs = scan
     scan_in_turns = scan
+    scan_sparse = scan
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """The keys of the span, in order; the state at this call."""

@@ -449,6 +449,16 @@ def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) 
         yield Intent(engine_key[1:], data)
 
 
+def has_intents(reader: Reader, start: bytes, end: bytes) -> bool:
+    """Whether a key of the span has an intent."""
+    return next(intents(reader, start, end), None) is not None
+
+
+def is_passing(engine_key: bytes) -> bool:
+    """Whether it is the key of an intent or a record, or a bound of a span of them."""
+    return engine_key[:1] in (b"i", b"c")
+
+
 def records(reader: Reader, start: bytes, end: bytes) -> Iterator[Record]:
     """The records anchored at keys of the span."""
     for engine_key, data in _suffixed_pairs(reader, b"c", start, end, reverse=False):
@@ -534,9 +544,8 @@ def forgotten_deletions(pairs: Iterable[Pair], since: int) -> list[bytes]:
 
 
 class Garbage(NamedTuple):
-    """Engine writes that collect, the user keys they touch, and where to go on (None at the end)."""
+    """The engine's keys to remove, and where to go on (None at the end)."""
 
-    batch: list[Write]
     keys: list[bytes]
     resume: bytes | None
 
@@ -545,10 +554,9 @@ def garbage(reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: i
     """Find versions that no reader at or after `horizon` sees, looking at up to `pairs_max` pairs.
 
     Of each key's versions at or before the horizon only the newest stays, and not even that if it is
-    a tombstone. The caller writes the batch and goes on from `resume`.
+    a tombstone. The caller removes the keys and goes on from `resume`.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
-    batch: list[Write] = []
     keys: list[bytes] = []
     current, settled = b"", False
     looked = 0
@@ -556,14 +564,12 @@ def garbage(reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: i
         key = engine_key[1:-8]
         if key != current:
             if looked >= pairs_max and current:
-                return Garbage(batch, keys, key)
+                return Garbage(keys, key)
             current, settled = key, False
         looked += 1
         if engine_key[-8:] < visible or not start <= key < end:
             continue
         if settled or not engine_key[-1] & 1:
-            batch.append((engine_key, None))
-            if not keys or keys[-1] != key:
-                keys.append(key)
+            keys.append(engine_key)
         settled = True
-    return Garbage(batch, keys, None)
+    return Garbage(keys, None)

@@ -55,6 +55,7 @@ from shardforge.storage.rocksdb_errors import failure, is_about_list
 from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.rocksdb_options import OPEN_FILES_MAX, PROPERTIES, options_of, until
 from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, CHUNK_MIN, RocksSnapshot, some, taken
+from shardforge.storage.rocksdb_sparse import SparseScans
 from shardforge.storage.sorted_files import link_table
 from shardforge.turns import DeclinedError, unbroken
 
@@ -244,6 +245,11 @@ class RocksEngine:
             return self._forwards(start, end, database, database.items(from_key=start, read_opt=until(end)))
         except Exception as error:  # closed meanwhile
             raise self._failure(error, "read data") from error
+
+    def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """See `Engine`."""
+        scans = SparseScans(self._iterator, self.check)
+        return scans.backwards(start, end) if reverse else scans.forwards(start, end)
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """The keys of the span, in order, without reading their values; the state at this call."""

@@ -24,7 +24,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sorted_files import read_pairs
-from shardforge.turns import each, in_turns
+from shardforge.turns import each, paced
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intents_in
 
@@ -112,6 +112,10 @@ async def recover_commits(participant: Participant, blocking: Blocking) -> None:
 
     Of intents that were streamed the timestamp is not known here: it is above their floor.
     """
+    await paced(_recover_commits(participant, blocking))
+
+
+async def _recover_commits(participant: Participant, blocking: Blocking) -> None:
     participant.pending.clear()
     by_txn: dict[int, PendingCommit] = {}
     in_files: dict[int, list[bytes]] = {}
@@ -131,7 +135,7 @@ async def recover_commits(participant: Participant, blocking: Blocking) -> None:
         if seen % INTENTS_A_TURN == 0:
             await asyncio.sleep(0)
     for txn, keys in in_files.items():
-        by_txn[txn].keys = await in_turns(_with_files, by_txn[txn].keys, keys)
+        by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
     for commit in by_txn.values():
         await _add(participant.pending, commit)
 

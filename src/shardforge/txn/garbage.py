@@ -5,8 +5,7 @@ known without looking: a queue a shard, in commit order, emptied up to the *hori
 snapshot in use and, while the queue is short, the retention time. A `sweep` finds what the queue does not
 know: versions from before a restart.
 
-RocksDB steps over removed keys in one call, until it has compacted them: a million take half a second. So where much
-is collected, one entry in STONES stays for a while, as a *stepping stone* at which a scan can give others their turns.
+Where much is collected, a few entries are put off, as stepping stones (`shard/sweep.py`).
 
 Collecting is a replicated command that names engine keys, deferred so that it rides with other commands.
 Invariant: of each key, the newest version at or before the horizon stays, unless it is a tombstone.
@@ -18,9 +17,9 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
-from zlib import crc32
 
 from shardforge.errors import ConsensusError, StorageError
 from shardforge.ids import INFINITY, ShardId, Timestamp
@@ -30,6 +29,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.router import Router
+from shardforge.shard.sweep import STONES_US, is_much, is_stone, swept
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 from shardforge.turns import due, tried
@@ -51,9 +51,6 @@ FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
 WRITES_A_TURN = 500
 SORTED_A_TURN = 4000
-STONES = 32
-STONES_US = 600_000_000
-"""So long a stone stays. RocksDB has compacted what lay around it by then, unless the shard was not flushed."""
 SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
 SWEEP_DELAY_SECONDS = 60.0
@@ -101,8 +98,8 @@ class GarbageCollector:
         """Queues of shards that were split or merged. They may have millions of entries, so `collect` sorts a few."""
         self._stones: deque[tuple[Timestamp, _Superseded]] = deque()
         """What was put off, and until when."""
-        self._unswept: set[ShardId] = set()
-        """Remote shards with deleted rows, which only a look at all versions finds."""
+        self._unswept: dict[ShardId, Timestamp] = {}
+        """Shards that need a look at all versions, and from when on: remote ones with deleted rows, or for stones."""
         self.spared: set[ShardId] = set()
         """Shards of which nothing is collected now: they are about to be a part of others."""
         self.collected = 0
@@ -113,13 +110,14 @@ class GarbageCollector:
         """A shard was split: what is known of keys that are the child's goes with them."""
         self._unsorted.append(self._queues[parent])
         self._queues[parent], self._queues[child.id] = deque(), deque()
+        if parent in self._unswept:
+            self._unswept[child.id] = self._unswept[parent]
 
     def merged(self, left: ShardId, right: ShardId) -> None:
         """A shard became a part of another, and what is known of its keys with it."""
         self._unsorted.append(self._queues.pop(right))
         if right in self._unswept:
-            self._unswept.discard(right)
-            self._unswept.add(left)
+            self._unswept[left] = min(self._unswept.pop(right), self._unswept.get(left, INFINITY))
 
     def _note_ended_hold(self) -> None:
         self._hold_ended = True
@@ -185,7 +183,7 @@ class GarbageCollector:
 
     def _put_off(self, entry: _Superseded) -> bool:
         """Whether the entry is to be a stone, which it is from now on."""
-        if entry.stone or crc32(entry.key + b"%d" % entry.since) % STONES or self._lacks_space():
+        if entry.stone or not is_stone(entry.key, entry.since) or self._lacks_space():
             return False
         self._stones.append((Timestamp(self._newest_timestamp() + STONES_US), entry._replace(stone=True)))
         return True
@@ -221,10 +219,9 @@ class GarbageCollector:
             if version is not None:
                 keys.append(mvcc.put_version(key, version, b"")[0])
             elif participant.remote is not None:
-                self._unswept.add(participant.replica.id)
+                self._unswept[participant.replica.id] = Timestamp(0)
             else:
-                found = mvcc.garbage(Outline(participant.replica.engine), key, prefix_end(key), horizon)
-                keys += [engine_key for engine_key, _ in found.batch]
+                keys += mvcc.garbage(Outline(participant.replica.engine), key, prefix_end(key), horizon).keys
         return keys
 
     async def run(self) -> None:
@@ -241,9 +238,9 @@ class GarbageCollector:
             await self.sweep(participant)
         while True:
             await self._clock.sleep(SWEEP_DELAY_SECONDS)
-            unswept, self._unswept = self._unswept, set()
             for participant in list(self._router.shards):
-                if participant.replica.id in unswept:
+                if self._unswept.get(participant.replica.id, INFINITY) <= self._newest_timestamp():
+                    del self._unswept[participant.replica.id]
                     await self.sweep(participant)
             if self._hold_ended:
                 self._hold_ended = False
@@ -275,40 +272,37 @@ class GarbageCollector:
             self.kept_from = max(self.kept_from, horizon)
             try:
                 since = self._holds.deletions_since
-                swept = await participant.remote.sweep(at, horizon, SWEEP_PAIRS, since)
+                step = await participant.remote.sweep(at, horizon, SWEEP_PAIRS, since)
             except ConsensusError as error:
                 logger.debug("shard %d is not swept now: %s", participant.replica.id, error)
                 return
-            self.collected += swept.collected
-            if not swept.resume:
+            self._note_swept(participant, step.collected)
+            if not step.resume:
                 return
-            at = swept.resume
+            at = step.resume
             await self._clock.sleep(SWEEP_PAUSE_SECONDS)
+
+    def _note_swept(self, participant: Participant, removed: int) -> None:
+        self.collected += removed
+        if is_much(removed, SWEEP_PAIRS):
+            self._unswept.setdefault(participant.replica.id, Timestamp(self._newest_timestamp() + STONES_US))
 
     async def _sweep_here(self, participant: Participant) -> None:
         replica = participant.replica
         span = replica.descriptor.span
         at: bytes | None = span.start
         while at is not None and replica.leader_term:
-            start, horizon = at, self.horizon()
+            horizon = self.horizon()
             self.kept_from = max(self.kept_from, horizon)
             try:
-                found = await self._blocking.run(
-                    lambda start=start, horizon=horizon: mvcc.garbage(  # type: ignore[misc]
-                        Outline(replica.engine), start, span.end, horizon, SWEEP_PAIRS
-                    )
-                )
+                keys, at = await self._blocking.run(partial(swept, replica.engine, at, span.end, horizon, SWEEP_PAIRS))
             except StorageError:
                 if replica.leader_term:
                     raise
                 return  # it was closed on the way: the shard is not this node's any more
-            if found.batch:
-                much = found.keys if 2 * len(found.batch) > SWEEP_PAIRS else ()
-                stones = {key for key in much if self._put_off(_Superseded(horizon, key, None))}
-                keys = [key for key, _ in found.batch if mvcc.key_of(key) not in stones]
-                self.collected += len(keys)
+            if keys:
+                self._note_swept(participant, len(keys))
                 participant.defer(Collect(keys, horizon, self._holds.deletions_since), _ignore)
-            at = found.resume
             if at is not None:
                 await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 

@@ -41,11 +41,11 @@ from shardforge.shard.remote.replica import RemoteReplica
 from shardforge.shard.weights import largest_value
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot
+from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.large_values import STUB_BYTES, is_stub
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
-from shardforge.turns import paced
+from shardforge.turns import in_turns, paced
 from shardforge.txn import fragments
 from shardforge.txn.locks import LockStrength, LockTable
 
@@ -455,7 +455,7 @@ class Participant:
         span = self.descriptor.span
         if self.remote is None:
             assert self._engine is not None, "it is led here"
-            found = list(mvcc.records(self._engine, span.start, span.end))
+            found = await in_turns(list, mvcc.records(Sparse(self._engine), span.start, span.end))
         else:
             pairs = await self.remote.pairs(b"c" + span.start, b"c" + span.end)
             found = [mvcc.as_record(key, data) for key, data in pairs]

@@ -8,9 +8,8 @@ keys included, for rule R3.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import aclosing
-from itertools import islice
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
@@ -21,7 +20,7 @@ from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, Outline
+from shardforge.storage.engine import Sparse
 from shardforge.storage.large_values import is_stub
 from shardforge.storage.newest_cache import Entry
 from shardforge.turns import each
@@ -149,10 +148,10 @@ async def intent_on(router: Router[Participant], key: bytes) -> Intent | None:
 async def intents_in(
     participant: Participant, start: bytes, end: bytes, *, reverse: bool = False
 ) -> AsyncGenerator[tuple[bytes, Intent], None]:
-    """The intents of a span in key order, or against it; of a shard that is led here without waiting."""
+    """The intents of a span in key order, or against it. Others may run meanwhile."""
     if participant.remote is None:
         engine = participant.replica.engine
-        for key, data in _stored_intents(engine, start, end, reverse=reverse):
+        for key, data in mvcc.intents(Sparse(engine), start, end, reverse=reverse):
             intent = intent_at(engine, key) if is_stub(data) else decode_intent(data)
             if intent is not None:  # else it has just become a version
                 yield key, intent
@@ -165,18 +164,6 @@ async def intents_in(
     async for page in participant.remote.pages(low, high, INTENTS_A_PAGE):
         for key, data in page:
             yield key[1:], decode_intent(data)
-
-
-def _stored_intents(engine: Engine, start: bytes, end: bytes, *, reverse: bool) -> Iterable[tuple[bytes, bytes]]:
-    """With the stubs of large values. Only such a scan, and only forwards, stops at the end of its span.
-
-    Any other one steps over all removed intents beyond it, in one call.
-    """
-    forwards = mvcc.intents(Outline(engine), start, end)
-    if not reverse:
-        return forwards
-    few = list(islice(forwards, 2 * INTENTS_MAX))
-    return few[::-1] if len(few) < 2 * INTENTS_MAX else mvcc.intents(Outline(engine), start, end, reverse=True)
 
 
 async def moved(participant: Participant) -> None:
@@ -217,6 +204,7 @@ async def settled_part(
             owners.append(own)
         intents: dict[TxnId, dict[bytes, bytes | None]] = {txn: {} for txn in owners}
         if owners:
+            descriptor = participant.descriptor
             try:
                 low, high = await _add_intents(participant, low, high, intents, reverse=reverse)
             except StaleSpanError:
@@ -224,6 +212,8 @@ async def settled_part(
                 continue
             except DamageError as damage:
                 await participant.replaced(damage)
+                continue
+            if participant.descriptor != descriptor or router.shard_of(low) is not participant:  # it moved meanwhile
                 continue
         for commit in commits:
             values = commit.values
@@ -237,10 +227,7 @@ async def settled_part(
 
 
 def _cut_part(commits: Sequence[PendingCommit], low: bytes, high: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
-    """The bounds of the part in which none of the commits has more than so many keys.
-
-    Those that are resolved count too: RocksDB steps over all removed intents of a part in one call.
-    """
+    """The bounds of the part in which none of the commits has more than so many keys."""
     for commit in commits:
         if not commit.places:
             low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)

@@ -1,14 +1,14 @@
 """What a node answers for the replicas it holds, to the leading node: see the package.
 
 Reads are answered by any replica that has applied the entry named; what is to be ordered, by the leader once it serves.
-Nothing here waits but for an entry to be applied.
+Nothing here waits but for an entry to be applied, and a long read for its turns.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from itertools import islice
 from typing import TypeVar
 
@@ -44,8 +44,11 @@ from shardforge.shard.remote.calls import (
     Where,
 )
 from shardforge.shard.replica import Replica
+from shardforge.shard.sweep import swept
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Outline
+from shardforge.storage.engine import Engine, Outline, Pair
+from shardforge.storage.large_values import is_stub
+from shardforge.turns import DeclinedError, in_turns, tried
 
 ROWS_BYTES_MAX = 1 << 20
 """A scan's answer is sent once it has so many bytes of rows."""
@@ -97,7 +100,12 @@ class ShardService:
             return found
         if isinstance(call, Sweep):
             return self._sweep(replica, call)
-        return self._read(replica, call)
+        if isinstance(call, ScanSpans) and call.remote_filter:  # its page is long
+            return self._read_in_turns(replica, call)
+        try:
+            return tried(self._read, replica, call)
+        except DeclinedError:
+            return self._read_in_turns(replica, call)
 
     # ---- what is ordered -------------------------------------------------------------------------
 
@@ -137,13 +145,12 @@ class ShardService:
         if not replica.leader_term:
             return _not_leader(replica)
         end = replica.descriptor.span.end
-        found = await self._blocking.run(
-            lambda: mvcc.garbage(Outline(replica.engine), call.start, end, call.horizon, call.pairs_max)
+        keys, resume = await self._blocking.run(
+            lambda: swept(replica.engine, call.start, end, call.horizon, call.pairs_max)
         )
-        if found.batch:
-            keys = [key for key, _ in found.batch]
+        if keys:
             replica.propose(Collect(keys, call.horizon, call.deletions_since), _ignore)
-        return Swept(len(found.batch), found.resume or b"")
+        return Swept(len(keys), resume or b"")
 
     # ---- what is read ----------------------------------------------------------------------------
 
@@ -159,6 +166,10 @@ class ShardService:
             return Otherwise(replica.descriptor)
         return None
 
+    async def _read_in_turns(self, replica: Replica, call: Call) -> Answer:
+        answer = await in_turns(self._read, replica, call)
+        return self._unfit(replica, call.head) or answer  # a split meanwhile may have taken some of it
+
     def _read(self, replica: Replica, call: Call) -> Answer:
         engine = replica.engine
         if isinstance(call, ReadKeys):
@@ -168,8 +179,8 @@ class ShardService:
         if isinstance(call, VersionsIn):
             return _versions(replica, call)
         assert isinstance(call, PairsIn), "the other calls are answered above"
-        found = list(islice(engine.scan(call.start, call.end), call.count_max))
-        return Pairs(found, replica.state.index)
+        pairs = _passing(engine, call) if mvcc.is_passing(call.start) else engine.scan(call.start, call.end)
+        return Pairs(list(islice(pairs, call.count_max)), replica.state.index)
 
     def _passes(self, remote_filter: bytes) -> Passes | None:
         if not remote_filter:
@@ -183,6 +194,14 @@ class ShardService:
 
 async def _encoded(answer: Awaitable[Answer]) -> bytes:
     return calls.encode(await answer)
+
+
+def _passing(engine: Engine, call: PairsIn) -> Iterator[Pair]:
+    """Intents or records, with large values whole."""
+    for key, stored in engine.scan_sparse(call.start, call.end):
+        value = engine.get(key) if is_stub(stored) else stored
+        if value is not None:  # else it has just been removed
+            yield key, value
 
 
 def _version(replica: Replica, key: bytes, timestamp: int) -> tuple[int, bytes | None]:

@@ -1,0 +1,99 @@
+"""Scans of RocksDB's spans that may have millions of removed keys between their pairs (decision 60).
+
+An iterator steps over removed keys in one call. These give up after a few hundred, though without saying where. So the
+span is halved, and halved again, until an iterator gets through the nearest part. That takes about three times as long,
+and others have their turns meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from shardforge.storage.engine import Pair
+from shardforge.storage.rocksdb_options import until
+from shardforge.turns import breathe
+
+REMOVED_MAX: Final = 512
+_GAVE_UP: Final = "Too many internal keys skipped"
+
+
+class SparseScans:
+    """Those of one engine. Each part of a span is read in the state of its own moment."""
+
+    def __init__(self, iterator: Callable[[Any], Any], check: Callable[[Any], None]) -> None:
+        """`check`: raises what an iterator that has ended says."""
+        self._iterator = iterator
+        self._check = check
+
+    def forwards(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """The pairs of the span in key order."""
+        ends = [end]
+        while ends:
+            cursor = self._cursor(until(ends[-1]))
+            cursor.seek(start)
+            while cursor.valid():
+                key: bytes = cursor.key()
+                yield key, cursor.value()
+                start = key + b"\x00"
+                breathe()
+                cursor.next()
+            if self._gave_up(cursor):
+                ends.append(between(start, ends[-1]))
+            else:
+                start = ends.pop()
+            if ends:
+                breathe()
+
+    def backwards(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """The pairs of the span against key order.
+
+        rocksdict's lower bound does not work. So it is asked forwards which part before the last pair is empty.
+        """
+        starts = [start]
+        while starts:
+            cursor = self._cursor(until(end))
+            cursor.seek_to_last()
+            while cursor.valid():
+                end = cursor.key()
+                if end < start:
+                    return
+                yield end, cursor.value()
+                breathe()
+                cursor.prev()
+            if not self._gave_up(cursor):
+                return
+            while starts and starts[-1] >= end:
+                starts.pop()
+            if starts and self._is_empty(starts[-1], end):
+                end = starts.pop()
+            elif starts:
+                starts.append(between(starts[-1], end))
+            breathe()
+
+    def _is_empty(self, start: bytes, end: bytes) -> bool:
+        """False where it takes long to tell."""
+        cursor = self._cursor(until(end))
+        cursor.seek(start)
+        return not cursor.valid() and not self._gave_up(cursor)
+
+    def _cursor(self, options: Any) -> Any:
+        options.set_max_skippable_internal_keys(REMOVED_MAX)
+        return self._iterator(options)
+
+    def _gave_up(self, cursor: Any) -> bool:
+        """Why a cursor has ended, unless it could not read. Raises: StorageError."""
+        try:
+            cursor.status()
+        except Exception as error:  # noqa: BLE001 - rocksdict has no other class
+            if _GAVE_UP in str(error):
+                return True
+            self._check(cursor)
+        return False
+
+
+def between(low: bytes, high: bytes) -> bytes:
+    """The key in the middle of two, each taken as the digits of a fraction."""
+    size = max(len(low), len(high))
+    doubled = int.from_bytes(low.ljust(size, b"\x00")) + int.from_bytes(high.ljust(size, b"\x00"))
+    return max(low, (doubled << 7).to_bytes(size + 1).rstrip(b"\x00"))
