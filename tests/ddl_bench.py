@@ -52,7 +52,7 @@ class Bench:
         self.access = None
         self.password_encryption = "scram-sha-256"
         self.settings = Settings()
-        self.sequences = SequenceState(self.settings, Draws())
+        self.sequences = SequenceState(self.settings, Draws(), self)
         self.lock_owner = LockOwner(session_id)
         self.workers = None
         self.catalog = store.current(database)
@@ -64,6 +64,12 @@ class Bench:
     @property
     def search_path(self) -> tuple[str, ...]:
         return self.catalog.session_path(("public",), self.session_id)
+
+    def find(self, oid: int) -> Any:
+        return self.catalog.sequence_by_id(oid)
+
+    async def locked(self, oid: int, use: Any) -> None:
+        await use(self.find(oid))
 
     async def sessions_left(self, database: str) -> int:
         return 0

@@ -28,6 +28,8 @@ class WaitPolicy(enum.Enum):
     SKIP = "skip locked"
     PROPOSE = "propose"
     """The key is for a row to come: see `proposed`."""
+    NEW = "new"
+    """The key is for a new row. A row that has it is given also where REPEATABLE READ does not see it."""
 
 
 class Locked:

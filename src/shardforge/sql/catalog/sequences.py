@@ -12,6 +12,7 @@ Source: PostgreSQL 15, src/backend/commands/sequence.c.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Protocol
 
 from shardforge.errors import QueryError, TransactionError
@@ -29,11 +30,13 @@ MOST_AHEAD: Final = 4096
 class _Cache:
     """Values reserved and not yet handed out: `next`, `next + increment`, ... `count` of them."""
 
-    __slots__ = ("count", "next")
+    __slots__ = ("barred", "count", "next")
 
     def __init__(self, first: int, count: int) -> None:
         self.next = first
         self.count = count
+        self.barred = False
+        """Whether a transaction may be changing the sequence, or may have: see `SequenceStore.bar`."""
 
 
 def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> tuple[int, int]:
@@ -76,7 +79,7 @@ class SequenceStore:
     def take(self, sequence: Sequence) -> int | None:
         """The next value, if one is in memory."""
         cache = self._caches.get(sequence.storage_id)
-        if cache is None or cache.count == 0:
+        if cache is None or cache.count == 0 or cache.barred:
             return None
         value = cache.next
         cache.next += sequence.increment
@@ -84,7 +87,11 @@ class SequenceStore:
         return value
 
     async def reserve(self, sequence: Sequence, wanted: int = CACHE_AHEAD) -> None:
-        """Reserve values for `take`. Raises: 2200H when there are no more."""
+        """Have values for `take`. The caller has locked the sequence. Raises: 2200H when there are no more."""
+        cache = self._caches.get(sequence.storage_id)
+        if cache is not None and cache.count:
+            cache.barred = False
+            return
         wanted = max(wanted, sequence.cache)
         first, count = 0, 0
 
@@ -99,11 +106,9 @@ class SequenceStore:
             self._caches[sequence.storage_id] = _Cache(first, count)
 
     async def draw(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
-        """Many values for one statement: the first, and how many there are, which may be fewer. Raises: 2200H."""
-        cache = self._caches.get(sequence.storage_id)
-        if cache is None or cache.count == 0:
-            await self.reserve(sequence, wanted)
-            cache = self._caches[sequence.storage_id]
+        """Many values for one statement: the first, and how many there are, which may be fewer. As `reserve`."""
+        await self.reserve(sequence, wanted)
+        cache = self._caches[sequence.storage_id]
         first, count = cache.next, min(cache.count, wanted)
         cache.next += count * sequence.increment
         cache.count -= count
@@ -141,9 +146,11 @@ class SequenceStore:
             return codec.Position(sequence.start, called=False)
         return codec.Position(cache.next - sequence.increment, called=True)
 
-    def forget(self, storage_id: int) -> None:
-        """Drop reserved values: the definition changed or the sequence is gone."""
-        self._caches.pop(storage_id, None)
+    def bar(self, sequence: Sequence) -> None:
+        """DDL has locked the sequence. `take` gives nothing more of this storage, until somebody else has locked it."""
+        cache = self._caches.get(sequence.storage_id)
+        if cache is not None:
+            cache.barred = True
 
     # ---- row numbers of tables without a primary key ---------------------------------------------
 
@@ -219,13 +226,34 @@ class TransactionModes(Protocol):
     def reads_only(self) -> bool: ...
 
 
+class SequenceUser(Protocol):
+    """How a session gets at sequences."""
+
+    def find(self, oid: int) -> Sequence | None:
+        """One as it is defined now. The catalog of a long statement may be older."""
+        ...
+
+    async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[None]]) -> None:
+        """Call `use` with one, while no other transaction changes its definition. Raises: 42P01, 40P01, 55P03."""
+        ...
+
+
+def defined(user: SequenceUser, oid: int) -> Sequence:
+    """A sequence as it is defined now. Raises: 42P01."""
+    sequence = user.find(oid)
+    if sequence is None:
+        raise QueryError(f"could not open relation with OID {oid}", "42P01")
+    return sequence
+
+
 class SequenceState:
     """What one session remembers of sequences: the values that it was given, for currval and lastval."""
 
-    __slots__ = ("current", "draws", "last", "modes", "wanted")
+    __slots__ = ("current", "draws", "last", "modes", "user", "wanted")
 
-    def __init__(self, modes: TransactionModes, draws: Draws) -> None:
+    def __init__(self, modes: TransactionModes, draws: Draws, user: SequenceUser) -> None:
         self.modes = modes
+        self.user = user
         self.draws = draws
         self.current: dict[int, int] = {}
         self.last: int | None = None
@@ -243,24 +271,18 @@ def _read_only(what: str) -> TransactionError:
 
 
 class SequenceFunctions:
-    """nextval, currval, lastval and setval over a catalog and one session's state."""
+    """nextval, currval, lastval and setval over one session's state."""
 
-    __slots__ = ("_find", "_state", "_store")
+    __slots__ = ("_state", "_store", "_user")
 
-    def __init__(self, store: SequenceStore, state: SequenceState, find: Callable[[int], Sequence | None]) -> None:
+    def __init__(self, store: SequenceStore, state: SequenceState) -> None:
         self._store = store
         self._state = state
-        self._find = find
-
-    def _sequence(self, oid: int) -> Sequence:
-        sequence = self._find(oid)
-        if sequence is None:
-            raise QueryError(f"could not open relation with OID {oid}", "42P01")
-        return sequence
+        self._user = state.user
 
     def nextval(self, oid: int) -> int:
         """The next value. Raises: MustWaitError; 2200H when used up."""
-        sequence = self._sequence(oid)
+        sequence = defined(self._user, oid)
         state = self._state
         if state.modes.reads_only:
             raise _read_only("nextval()")
@@ -269,20 +291,16 @@ class SequenceFunctions:
         if value is None:
             wanted = state.wanted
             state.wanted = min(wanted * 2, MOST_AHEAD)
-            raise MustWaitError(lambda: self._store.reserve(sequence, wanted))
+            raise MustWaitError(lambda: self._user.locked(oid, partial(self._store.reserve, wanted=wanted)))
         if known is None:
             state.draws.record(sequence.storage_id, value)
         state.current[sequence.id] = value
         state.last = sequence.id
         return value
 
-    async def prepare(self, oid: int, count: int) -> None:
-        """Have `count` values in memory, for a statement that knows how many it needs."""
-        await self._store.reserve(self._sequence(oid), count)
-
     def currval(self, oid: int) -> int:
         """The session's last value of this sequence. Raises: 55000 before the first nextval."""
-        sequence = self._sequence(oid)
+        sequence = defined(self._user, oid)
         value = self._state.current.get(sequence.id)
         if value is None:
             raise QueryError(f'currval of sequence "{sequence.name}" is not yet defined in this session', "55000")
@@ -291,13 +309,13 @@ class SequenceFunctions:
     def lastval(self) -> int:
         """The value of the session's last nextval. Raises: 55000 before the first."""
         last = self._state.last
-        if last is None or self._find(last) is None:
+        if last is None or self._user.find(last) is None:
             raise QueryError("lastval is not yet defined in this session", "55000")
         return self._state.current[last]
 
     def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
         """What sets the position, at once and whatever becomes of the transaction. Raises: 22003."""
-        sequence = self._sequence(oid)
+        sequence = defined(self._user, oid)
         if not sequence.minimum <= value <= sequence.maximum:
             raise QueryError(
                 f'setval: value {value} is out of bounds for sequence "{sequence.name}"'
@@ -310,7 +328,7 @@ class SequenceFunctions:
 
         async def store() -> None:
             state.draws.forget(sequence.storage_id)
-            await self._store.set(sequence, value, called=called)
+            await self._user.locked(oid, partial(self._store.set, value=value, called=called))
             if called:
                 state.current[sequence.id] = value
                 state.last = sequence.id

@@ -81,13 +81,19 @@ class LockOwner:
 
 
 class _Waiter:
-    __slots__ = ("future", "mode", "owner", "table")
+    __slots__ = ("future", "mode", "outlasts", "owner", "table")
 
     def __init__(self, owner: LockOwner, table: int, mode: TableLockMode, future: asyncio.Future[None]) -> None:
         self.owner = owner
         self.table = table
         self.mode = mode
         self.future = future
+        self.outlasts: set[LockOwner] | None = None
+        """Of one that wants no lock: the holders whose end it waits for."""
+
+    def bars(self, mode: TableLockMode) -> bool:
+        """Whether a later request has to wait behind it."""
+        return self.mode in CONFLICTS[mode] and self.outlasts is None
 
     def time_out(self) -> None:
         if not self.future.done():
@@ -170,8 +176,7 @@ class TableLocks:
         # An owner that already holds the table would wait for itself behind the queue: it goes first.
         if owner in state.holders:
             return False
-        conflicts = CONFLICTS[mode]
-        return any(waiter.mode in conflicts for waiter in state.queue)
+        return any(waiter.bars(mode) for waiter in state.queue)
 
     def _conflicting_holders(self, state: _TableState, owner: LockOwner, mode: TableLockMode) -> Iterator[LockOwner]:
         conflicts = _CONFLICT_BITS[mode]
@@ -200,8 +205,21 @@ class TableLocks:
             return
         if nowait:
             raise QueryError(f'could not obtain lock on relation "{name}"', "55P03")
+        await self._wait(_Waiter(owner, table, mode, asyncio.get_running_loop().create_future()), timeout_ms)
+
+    async def outlast(self, owner: LockOwner, table: int, timeout_ms: int) -> None:
+        """Return when those who hold a table now have given it up. Nobody waits behind this. Raises: as `acquire`."""
+        if table in self.loans:
+            await self.loans.recall(table)
+        holders = self._tables[table].holders.keys() - {owner} if table in self._tables else set()
+        if holders:
+            waiter = _Waiter(owner, table, _M.ACCESS_EXCLUSIVE, asyncio.get_running_loop().create_future())
+            waiter.outlasts = holders
+            await self._wait(waiter, timeout_ms)
+
+    async def _wait(self, waiter: _Waiter, timeout_ms: int) -> None:
+        owner, table, mode = waiter.owner, waiter.table, waiter.mode
         state = self._tables[table]
-        waiter = _Waiter(owner, table, mode, asyncio.get_running_loop().create_future())
         if owner in state.holders:
             state.queue.appendleft(waiter)
         else:
@@ -265,12 +283,14 @@ class TableLocks:
         waiter = owner.waiting_for
         if waiter is None:
             return []
+        if waiter.outlasts is not None:
+            return list(waiter.outlasts)
         state = self._tables[waiter.table]
         found = list(self._conflicting_holders(state, owner, waiter.mode))
         for other in state.queue:
             if other is waiter:
                 break
-            if other.mode in CONFLICTS[waiter.mode]:
+            if other.bars(waiter.mode):
                 found.append(other.owner)
         return found
 
@@ -288,15 +308,18 @@ class TableLocks:
 
     def release_since(self, owner: LockOwner, before: dict[int, int]) -> None:
         """Give up what the owner has locked since it held what `before` says."""
-        for table, modes in list(owner.held.items()):
-            kept = before.get(table, 0)
-            if kept != modes:
-                self._release(self._tables[table], owner, kept)
-                if kept:
-                    owner.held[table] = kept
-                else:
-                    del owner.held[table]
-                self._wake(table)
+        for table in list(owner.held):
+            self.release(owner, table, before.get(table, 0))
+
+    def release(self, owner: LockOwner, table: int, kept: int) -> None:
+        """Give up the owner's lock on a table, but for the modes `kept`."""
+        if owner.held.get(table, kept) != kept:
+            self._release(self._tables[table], owner, kept)
+            if kept:
+                owner.held[table] = kept
+            else:
+                del owner.held[table]
+            self._wake(table)
 
     def _release(self, state: _TableState, owner: LockOwner, kept: int = 0) -> None:
         before = state.granted & _ALL
@@ -311,15 +334,13 @@ class TableLocks:
         passed: list[_Waiter] = []
         while state.queue:
             waiter = state.queue.popleft()
-            conflicts = CONFLICTS[waiter.mode]
-            if any(True for _ in self._conflicting_holders(state, waiter.owner, waiter.mode)) or any(
-                other.mode in conflicts for other in passed
-            ):
+            if self._still_waits(state, waiter, passed):
                 passed.append(waiter)
                 continue
-            waiter.owner.held[table] = state.grant(waiter.owner, waiter.mode)
-            if waiter.mode == TableLockMode.ACCESS_EXCLUSIVE:
-                self.exclusive += 1
+            if waiter.outlasts is None:
+                waiter.owner.held[table] = state.grant(waiter.owner, waiter.mode)
+                if waiter.mode == TableLockMode.ACCESS_EXCLUSIVE:
+                    self.exclusive += 1
             waiter.owner.waiting_for = None  # it resumes later, but waits for nobody any more
             if waiter.owner.transaction is not None:
                 self._waiting.pop(waiter.owner.transaction, None)
@@ -328,6 +349,13 @@ class TableLocks:
         state.queue.extend(passed)
         if not state.holders and not state.queue:
             del self._tables[table]
+
+    def _still_waits(self, state: _TableState, waiter: _Waiter, before: list[_Waiter]) -> bool:
+        if waiter.outlasts is not None:
+            waiter.outlasts.intersection_update(state.holders)  # a session's next transaction has the same owner
+            return bool(waiter.outlasts)
+        held = any(True for _ in self._conflicting_holders(state, waiter.owner, waiter.mode))
+        return held or any(other.bars(waiter.mode) for other in before)
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
         """(owner's name, table, mode, granted) of every lock and waiter, for pg_locks."""

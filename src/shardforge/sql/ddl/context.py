@@ -231,21 +231,28 @@ class Ddl:
 
     # ---- locks -----------------------------------------------------------------------------------
 
-    async def lock(self, table: Object, mode: TableLockMode) -> Object:
-        """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile."""
+    async def lock(self, table: Object, mode: TableLockMode, *, nowait: bool = False) -> Object:
+        """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03."""
         await self.store.locks.acquire(
             self.ctx.lock_owner,
             table.id,
             mode,
             timeout_ms=self.transaction.lock_timeout_ms,
+            nowait=nowait,
             name=table.name,
         )
         self.ctx.catalog = self.store.refresh(self.ctx.catalog)
         found: Any = self.catalog.relation_by_id(table.id)
         if found is None or type(found) is not type(table):
             raise OutdatedError(f'relation "{table.name}" does not exist', "42P01")
+        if isinstance(found, Sequence):
+            self.store.sequences.bar(found)
         locked: Object = found
         return locked
+
+    async def outlast(self, table: Table) -> None:
+        """Return when the transactions have ended that use a table now. Others go on using it meanwhile."""
+        await self.store.locks.outlast(self.ctx.lock_owner, table.id, self.transaction.lock_timeout_ms)
 
     async def hold(self, found: Held, mode: TableLockMode) -> Held:
         """`lock` for schemas, routines, roles and databases. Raises: 42704 when it has gone meanwhile."""

@@ -57,6 +57,8 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, tag=5):
     keys: Sequence[bytes]
     strength: int
     policy: str
+    new: bool = False
+    """Whether the policy is `WaitPolicy.NEW`. An older leader knows no such name, and skips this field."""
 
 
 class Draw(msgspec.Struct, frozen=True, array_like=True, tag=6):

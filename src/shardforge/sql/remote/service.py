@@ -14,7 +14,8 @@ from shardforge.copies import PIECE, joined
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, serialization_failure
 from shardforge.ids import NodeId
 from shardforge.packing import packed, unpacked
-from shardforge.sql.catalog import codec, descriptors
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.remote import messages
@@ -381,7 +382,8 @@ class TransactionService:
         if isinstance(request, Lock):
             strength, keys = _STRENGTHS[request.strength], request.keys
             alone = transaction.lock_now(keys[0], strength) if _is_plain(request) else None
-            held = [alone] if alone else await transaction.lock(keys, strength, _POLICIES[request.policy])
+            policy = WaitPolicy.NEW if request.new else _POLICIES[request.policy]
+            held = [alone] if alone else await transaction.lock(keys, strength, policy)
             size = _size([lock.value for lock in held])
             return _encoded([(lock.granted, lock.changed, lock.value) for lock in held], size)
         if isinstance(request, Read):
@@ -424,14 +426,11 @@ class TransactionService:
 
     async def _drawn(self, oid: int, count: int) -> messages.Numbers:
         session = self._session
-        sequence = session.catalog.relation_by_id(oid)
-        if not isinstance(sequence, descriptors.Sequence):
-            raise QueryError(f"could not open relation with OID {oid}", "42P01")
-        store, drawn = session.instance.catalog.sequences, list[int]()
+        store, user, drawn = session.instance.catalog.sequences, session.sequences.user, list[int]()
         while len(drawn) < count:
-            value = store.take(sequence)
+            value = store.take(defined(user, oid))
             if value is None:
-                await store.reserve(sequence)
+                await user.locked(oid, store.reserve)
             else:
                 drawn.append(value)
         session.sequences.current[oid] = drawn[-1]

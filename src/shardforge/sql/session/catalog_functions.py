@@ -76,9 +76,7 @@ class CatalogFunctions(SearchObjects):
         self._definitions = Definitions(snapshot, search_path)
         self._labels: dict[int, dict[float, str]] = {}
         """Of enums met so far: value to label."""
-        self._sequences = (
-            None if sequences is None else SequenceFunctions(sequences[0], sequences[1], snapshot.sequence_by_id)
-        )
+        self._sequences = None if sequences is None else SequenceFunctions(*sequences)
 
     # ---- names and oids --------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.sql.bind import tree
@@ -69,34 +70,35 @@ class Numbers:
         """Raises: 42501 unless the user may use them."""
         self._session = session
         self._sequences = sequences
-        self._drawn: dict[int, list[tuple[int, int]]] = {column: [] for column in sequences}
+        self._drawn: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
         for sequence in sequences.values():
             session.catalog_functions().check_use(sequence.id)
 
     async def draw(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
         """So many more of each: (first, step, how many). Raises: 2200H."""
         found: dict[int, list[tuple[int, int, int]]] = {}
-        store = self._session.instance.catalog.sequences
         for column, sequence in self._sequences.items():
-            left = count
             found[column] = []
-            while left > 0:
-                first, some = await store.draw(sequence, left)
-                found[column].append((first, sequence.increment, some))
-                self._drawn[column].append((first, some))
-                left -= some
+            await self._session.sequences.user.locked(sequence.id, partial(self._draw, column, count, found[column]))
         return found
+
+    async def _draw(self, column: int, count: int, found: list[tuple[int, int, int]], sequence: Sequence) -> None:
+        while count > 0:
+            first, some = await self._session.instance.catalog.sequences.draw(sequence, count)
+            found.append((first, sequence.increment, some))
+            self._drawn[column].append((sequence, first, some))
+            count -= some
 
     def used(self, rows: int) -> None:
         """So many rows got their values: what currval and lastval say from now on. The other values are given back."""
         state, store = self._session.sequences, self._session.instance.catalog.sequences
-        for column, sequence in self._sequences.items():
+        for drawn in self._drawn.values():
             left = rows
-            for first, some in self._drawn[column]:
+            for sequence, first, some in drawn:
                 if 0 < left <= some:
                     state.current[sequence.id] = first + (left - 1) * sequence.increment
                     state.last = sequence.id
                 if left < some:
                     store.give_back(sequence, first + max(left, 0) * sequence.increment, some - max(left, 0))
                 left -= some
-            self._drawn[column] = []
+            drawn.clear()

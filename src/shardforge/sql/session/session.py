@@ -53,6 +53,7 @@ from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
 from shardforge.sql.session.past import Past
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.savepoint import Savepoints
+from shardforge.sql.session.sequence_use import SequenceUse
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.sql.session.statements import prepare_statement
@@ -92,7 +93,7 @@ class Session:
         self.told_lost = False
         self.client_node: ClientNode | None = None
         self.draws = Draws()
-        self.sequences = SequenceState(self.settings, self.draws)
+        self.sequences = SequenceState(self.settings, self.draws, SequenceUse(self))
         self.savepoints = Savepoints(self)
         self.lock_owner = LockOwner(self.process_id)
         """The transaction's table locks."""
