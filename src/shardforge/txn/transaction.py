@@ -306,7 +306,7 @@ class Transaction:
             result += [await lock_proposed(self, key, strength) for key in each(keys)]
             return
         for key in each(keys):
-            locked = self._lock_now(key, strength)
+            locked = self._lock_now(key, strength, policy)
             if locked is None:
                 locked = await self._lock_in_turn(key, strength, policy)
             result.append(locked)
@@ -334,16 +334,16 @@ class Transaction:
             locks.set_all(new, held)
             if len(new) < len(wanted):
                 left += [key for key in wanted if locks.get(key) is not held]
-        found = await self.lock(left, strength, WaitPolicy.BLOCK) if left else ()
+        found = await self.lock(left, strength, WaitPolicy.NEW) if left else ()
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
     def lock_now(self, key: bytes, strength: LockStrength) -> Locked | None:
         """Lock one row as `lock` does; None when nothing was done because it takes `lock`."""
         if self.isolation is not Isolation.READ_COMMITTED:
             return None
-        return self._lock_now(key, strength)
+        return self._lock_now(key, strength, WaitPolicy.BLOCK)
 
-    def _lock_now(self, key: bytes, strength: LockStrength) -> Locked | None:
+    def _lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         participant = self._coordinator.router.shard_of(key)
         term = participant.replica.leader_term
         if not term or key in participant.pending.by_key or self._is_intent(key):
@@ -370,7 +370,7 @@ class Transaction:
             self._note_lock(key, last, held)
         elif held.term != term:
             return None
-        return self._locked(key, newest, strength)
+        return self._locked(key, newest, strength, policy)
 
     def _note_lock(self, key: bytes, noted: HeldLock, held: HeldLock | None) -> None:
         if self._savepoints:
@@ -384,7 +384,7 @@ class Transaction:
             return Locked(key, granted=False, value=None, changed=False)
         if self._is_intent(key) and key not in self.writes.values:
             return Locked(key, granted=True, value=await self._streamed_value(key), changed=False)
-        return self._locked(key, newest, strength)
+        return self._locked(key, newest, strength, policy)
 
     async def claim(self, key: bytes) -> Entry:
         """Lock a key that is no row for itself: its newest version, also one above the snapshot."""
@@ -412,7 +412,7 @@ class Transaction:
             raise serialization_failure()  # the row was not locked all the time (rule R4)
         return newest
 
-    def _locked(self, key: bytes, newest: Entry, strength: LockStrength) -> Locked:
+    def _locked(self, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
         """The row, just locked or locked before, as its transaction sees it."""
         version, value = newest
         held = self.locks[key]
@@ -425,19 +425,14 @@ class Transaction:
         if changed and self.isolation is not Isolation.READ_COMMITTED:
             if strength is LockStrength.KEY_SHARE and value is not None:
                 return Locked(key, granted=True, value=value, changed=False)  # who asks for no more wants it to stay
-            raise serialization_failure()
+            if policy is not WaitPolicy.NEW or value is None or self.isolation is Isolation.SERIALIZABLE:
+                raise serialization_failure()
         return Locked(key, granted=True, value=value, changed=changed)
 
     def _has_built(self, key: bytes) -> bool:
         return any(has(key) for has in self.built)
 
-    async def _acquire(
-        self,
-        participant: Participant,
-        key: bytes,
-        strength: LockStrength,
-        policy: WaitPolicy,
-    ) -> bool:
+    async def _acquire(self, participant: Participant, key: bytes, strength: LockStrength, policy: WaitPolicy) -> bool:
         if not participant.term:
             await begun(participant)
         if participant.locks.acquire(key, self.id, strength):

@@ -95,7 +95,7 @@ class Target:
         alone = transaction.lock_now(keys[0], LockStrength.UPDATE) if len(keys) == 1 else None
         if alone is not None:
             return {} if alone.value is None else {alone.key: alone.value}
-        held = await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        held = await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         found = table_for(len(held))
         found.update((lock.key, lock.value) for lock in each(held) if lock.value is not None)
         return found

@@ -390,7 +390,9 @@ class RemoteTransaction(Transaction):
             proposes, strength, policy = False, LockStrength.UPDATE, WaitPolicy.BLOCK
         own, held = self.writes.values, self._held
         self.changes = True
-        rows: messages.Rows = await self._ask(Lock(keys, strength.value, policy.value), ROWS_DECODER)
+        new = policy is WaitPolicy.NEW
+        asked = Lock(keys, strength.value, (WaitPolicy.BLOCK if new else policy).value, new)
+        rows: messages.Rows = await self._ask(asked, ROWS_DECODER)
         if len(keys) <= LOCKED_MAX:
             if len(held) + len(keys) > LOCKED_MAX:
                 held.clear()
@@ -406,7 +408,7 @@ class RemoteTransaction(Transaction):
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """See `Transaction`: the leader has the locks."""
-        found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
     def lock_now(self, key: bytes, strength: LockStrength) -> Locked | None:
