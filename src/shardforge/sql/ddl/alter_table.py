@@ -31,6 +31,7 @@ from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.partition_changes import (
     attach_index,
     attach_partition,
+    before_detaching,
     check_inherited,
     detach_partition,
     passed_commands,
@@ -154,6 +155,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     mode = max(map(_lock_mode, commands))
     if mode is TableLockMode.ACCESS_EXCLUSIVE and await _admits_writers(ddl, found, commands):
         mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
+    if commands[0]["subtype"] == "AT_DetachPartition":
+        await before_detaching(ddl, found, commands[0])
     table = await ddl.lock(found, mode)
     if has_children(table) and not has_children(found):  # whom the commands concern, too
         raise OutdatedError

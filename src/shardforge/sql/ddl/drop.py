@@ -118,7 +118,10 @@ async def drop(ddl: Ddl, node: Node) -> str:
         if (relation := _find(ddl, strings(item["List"]["items"]), kind, missing_ok=missing_ok))
     ]
     if kind == "OBJECT_INDEX":
-        await drop_indexes(ddl, [item for item in found if isinstance(item, IndexRelation)], cascade=cascade)
+        indexes = [item for item in found if isinstance(item, IndexRelation)]
+        for index in indexes if node.get("concurrent") else ():
+            await ddl.outlast(index.table)
+        await drop_indexes(ddl, indexes, cascade=cascade)
         return _TAGS[kind]
     plan = DropPlan()
     for relation in found:

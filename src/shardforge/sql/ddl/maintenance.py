@@ -19,9 +19,9 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.alter_options import cluster_on
 from shardforge.sql.ddl.backfill import count_rows
-from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.files import estimated_rows
-from shardforge.sql.ddl.names import find, find_table, missing
+from shardforge.sql.ddl.names import find, find_table, is_on, missing
 from shardforge.sql.ddl.statement_rights import maintainable
 from shardforge.sql.ddl.table_builder import column_named
 
@@ -50,9 +50,10 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
     word = "VACUUM" if is_vacuum else "ANALYZE"
     if is_vacuum:
         ddl.forbid_in_block("VACUUM")
-    given = {option["DefElem"]["defname"] for option in node.get("options", [])}
-    if given - _OPTIONS:
-        raise QueryError(f'unrecognized {word} option "{min(given - _OPTIONS)}"', "42601")
+    options = [option["DefElem"] for option in node.get("options", [])]
+    if unknown := {option["defname"] for option in options} - _OPTIONS:
+        raise QueryError(f'unrecognized {word} option "{min(unknown)}"', "42601")
+    given = {option["defname"] for option in options if is_on(option)}
     tables: list[Table] = []
     for item in node.get("rels", []):
         relation = item["VacuumRelation"]
@@ -64,15 +65,37 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             name = column["String"]["sval"]
             if column_named(table, name) is None:
                 raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
-        tables.append(table)
-    if "analyze" in given or not is_vacuum:
-        for table in maintainable(ddl, tables if node.get("rels") else list(ddl.catalog.tables()), word):
-            await _analyze(ddl, table)
+        tables += _with_partitions(ddl, table)
+    if not node.get("rels"):
+        tables = list(ddl.catalog.tables())
+    for table in maintainable(ddl, tables, word):
+        if "analyze" in given or not is_vacuum:
+            locked = await _locked(ddl, table, word, skips="skip_locked" in given, named=bool(node.get("rels")))
+            if locked is not None:
+                await _analyze(ddl, locked)
     return word
 
 
-async def _analyze(ddl: Ddl, table: Table) -> None:
-    locked = await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+def _with_partitions(ddl: Ddl, table: Table) -> list[Table]:
+    return [table, *[below for part in partitions_of(ddl.catalog, table) for below in _with_partitions(ddl, part)]]
+
+
+async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool) -> Table | None:
+    """None where the table has gone meanwhile, or another has locked it and the statement `skips` such tables."""
+    try:
+        return await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, nowait=skips)
+    except OutdatedError:
+        sqlstate, why = "42P01", "relation no longer exists"
+    except QueryError as error:
+        if not skips or error.sqlstate != "55P03":
+            raise
+        sqlstate, why = "55P03", "lock not available"
+    if named:
+        ddl.ctx.notice("WARNING", sqlstate, f'skipping {word.lower()} of "{table.name}" --- {why}')
+    return None
+
+
+async def _analyze(ddl: Ddl, locked: Table) -> None:
     rows = await estimated_rows(ddl, locked)
     if rows is None or rows < COUNTED_MAX:
         rows = await count_rows(ddl, locked)
@@ -92,7 +115,8 @@ async def cluster(ddl: Ddl, node: Node) -> str:
         assert table is not None, "a missing table is an error here"
         if node.get("indexname"):
             table = await ddl.lock_exclusively(table)
-            await cluster_on(ddl, table, {"name": node["indexname"]})
+            if table.partitioning is None or all(index.name != node["indexname"] for index in table.indexes):
+                await cluster_on(ddl, table, {"name": node["indexname"]})
             ddl.notice(f'rows of "{table.name}" stay in the order of their primary key')
         elif not any(index.clustered for index in table.indexes):
             raise QueryError(f'there is no previously clustered index for table "{table.name}"', "42704")

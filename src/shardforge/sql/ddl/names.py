@@ -195,3 +195,10 @@ def refuse_kind(found: Relation, wanted: str) -> QueryError:
     """The error for a relation of another kind than the statement says."""
     article = "an" if wanted == "index" else "a"
     return QueryError(f'"{found.name}" is not {article} {wanted}', "42809")
+
+
+def is_on(option: Node) -> bool:
+    """Whether an option in parentheses, as of VACUUM and REINDEX, is not turned off."""
+    value = option.get("arg", {})
+    text = value.get("String", {}).get("sval", "true")
+    return text.lower() not in ("false", "off") and value.get("Integer") not in ({}, {"ival": 0})

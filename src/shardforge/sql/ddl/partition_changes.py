@@ -157,11 +157,20 @@ def _check_columns(table: Table, partition: Table) -> None:
             raise QueryError(text, "42804")
 
 
-async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DETACH PARTITION [CONCURRENTLY | FINALIZE]: a table of its own again, with all that it has but triggers."""
+async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
+    """With CONCURRENTLY, wait for older transactions before anything is locked. Raises: 25001."""
     node = command["def"]["PartitionCmd"]
     if node.get("concurrent"):
         ddl.forbid_in_block("ALTER TABLE ... DETACH CONCURRENTLY")
+        partition = find(ddl, node["name"])
+        await ddl.outlast(table)
+        if isinstance(partition, Table):
+            await ddl.outlast(partition)
+
+
+async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DETACH PARTITION [CONCURRENTLY | FINALIZE]: a table of its own again, with all that it has but triggers."""
+    node = command["def"]["PartitionCmd"]
     found = find_table(ddl, node["name"])
     assert found is not None, "a missing table is an error here"
     if found.id not in table.partitions:

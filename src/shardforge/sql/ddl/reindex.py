@@ -23,7 +23,7 @@ from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import build_index, entries_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, schema_of
+from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.functions.collators import LOOSE, index_keys
 
 _WORDS: Final = {
@@ -91,7 +91,7 @@ def _options(node: Node) -> set[str]:
         text = value.get("String", {}).get("sval", "true")
         if name == "tablespace" and text != "pg_default":
             raise QueryError(f'tablespace "{text}" does not exist', "42704")
-        if text.lower() not in ("false", "off") and value.get("Integer") not in ({}, {"ival": 0}):
+        if is_on(option):
             found.add(name)
     return found
 

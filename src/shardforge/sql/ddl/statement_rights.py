@@ -88,8 +88,8 @@ def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:
         if access is None or access.owns(table) or access.owns(access.catalog.database):
             yield table
         else:
-            message = f'permission denied to {word.lower()} "{table.name}", skipping it'
-            ddl.ctx.notice("WARNING", "42501", message)
+            message = f'skipping "{table.name}" --- only table or database owner can {word.lower()} it'
+            ddl.ctx.notice("WARNING", "01000", message)
 
 
 def may_reference(ddl: Ddl, target: Table, columns: tuple[int, ...]) -> None:
