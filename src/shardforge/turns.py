@@ -67,6 +67,10 @@ class Pacer:
         """See `unbroken`."""
         return function(*args)
 
+    def may_wait(self) -> bool:
+        """See `may_wait`."""
+        return False
+
     def waits(self, awaited: Any) -> bool:
         """See `waits`."""
         return False
@@ -139,6 +143,11 @@ def takes_long() -> None:
 def unbroken(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, in which nothing breathes: whoever called it relies on that. Raises: DeclinedError."""
     return _pacer.unbroken(function, *args)
+
+
+def may_wait() -> bool:
+    """Whether `waits` can wait here."""
+    return _pacer.may_wait()
 
 
 def waits(awaited: Any) -> bool:

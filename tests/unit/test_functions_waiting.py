@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 import asyncpg
 import pytest
 
+from shardforge import turns
+from shardforge.adapters import pacing
 from shardforge.node import Node
 from shardforge.sql.functions.waiting import SLEEP_SECONDS_MAX
 from shardforge.sql.session.session import Session
@@ -146,3 +148,42 @@ async def test_others_go_on_and_it_is_interrupted() -> None:
         with pytest.raises(asyncpg.PostgresError, match="administrator command"):
             await sleeping
         await other.close()
+
+
+@pytest.fixture
+def turns_of_a_server():
+    turns.use(pacing.ClockPacer())
+    yield
+    turns.use(turns.Pacer())
+
+
+@pytest.mark.parametrize(
+    ("sql", "value"),
+    [
+        ("SELECT max(nextval('s')) FROM generate_series(1, 1000)", 1000),
+        ("SELECT count(*) FROM (SELECT nextval('s') FROM generate_series(1, 100) GROUP BY 1) x", 100),
+        ("SELECT count(*) FROM t LEFT JOIN t AS u ON t.a + u.a > -nextval('s')", 9),
+        ("SELECT max(setval('s', a)) FROM t", 3),
+        ("SELECT count(pg_sleep(0.001)) FROM t", 3),
+        ("SELECT a FROM t ORDER BY a LIMIT nextval('s')", 1),
+    ],
+)
+async def test_a_server_waits_anywhere_in_a_statement(turns_of_a_server, sql: str, value: int) -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
+        await run_sql(session, "CREATE SEQUENCE s")
+        assert await turns.paced(run_sql(session, sql)) == [(value,)]
+
+
+async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(turns_of_a_server) -> None:
+    async with running_node() as node:
+        holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
+        await run_sql(holder, "SELECT pg_advisory_lock(2)")
+        locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
+        task = asyncio.create_task(turns.paced(run_sql(session, locking)))
+        await until(lambda: len(waits) == 1 or task.done())
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert await run_sql(holder, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == [(1,)]

@@ -232,9 +232,13 @@ class ClockPacer(turns.Pacer):
         finally:
             self.running, self.ends = before
 
+    def may_wait(self) -> bool:
+        """See `turns.may_wait`."""
+        return self.running is not None and getcurrent() is self.running
+
     def waits(self, awaited: Any) -> bool:
         """See `turns.waits`."""
-        if self.running is None or getcurrent() is not self.running:
+        if not self.may_wait():
             return False
         self._stop(awaited)
         return True

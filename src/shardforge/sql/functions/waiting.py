@@ -2,7 +2,8 @@
 
 Expressions are synchronous. A function whose value is not there yet raises `MustWaitError`; whoever evaluates the row
 awaits `wait()` and evaluates the row again (`waited`), so the rows before it keep their values. In the select list, in
-conditions over one table, in VALUES, FROM, SET and RETURNING somebody does; in all other places it is an error.
+conditions over one table, in VALUES, FROM, SET and RETURNING somebody does. In all other places a server's process
+waits where it is (`Steps.in_place`); in other programs it is an error.
 Evaluating again comes by every sleep and every lock of the row once more: `Steps` knows which are done.
 Source: PostgreSQL 15, src/backend/utils/adt/misc.c.
 """
@@ -10,10 +11,13 @@ Source: PostgreSQL 15, src/backend/utils/adt/misc.c.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
+from shardforge.turns import may_wait, waits
 
 if TYPE_CHECKING:
     from shardforge.sql.functions.context import EvalContext
@@ -77,11 +81,40 @@ class Steps:
 
     def once(self, act: Callable[[], T]) -> T:
         """What `act` returns, or has returned. If it has to wait, `done` is to be called when that is over."""
+        if not self._kept and may_wait():
+            return self.in_place(partial(self.once, act))
         self._met += 1
         if self._met <= len(self._results):
             result: T = self._results[self._met - 1]
             return result
         return self.done(act())
+
+    def in_place(self, evaluate: Callable[[], T]) -> T:
+        """What `evaluate` returns, where nobody evaluates the row again. Requires: `may_wait`."""
+        self.begin()
+        try:
+            while True:
+                try:
+                    return evaluate()
+                except MustWaitError as must:
+                    wait = must.wait
+                _wait_here(wait())
+                self.again()
+        finally:
+            self.end()
+
+
+def _wait_here(work: Awaitable[None]) -> None:
+    running = work.__await__()
+    with suppress(StopIteration):
+        awaited = next(running)
+        while True:
+            try:
+                waits(awaited)
+            except BaseException as error:  # noqa: BLE001 - a cancellation is raised where the work waits
+                awaited = running.throw(error)
+            else:
+                awaited = next(running)
 
 
 async def waited(evaluate: Callable[[], T], context: EvalContext) -> T:
