@@ -59,12 +59,20 @@ def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     return path if "pg_catalog" in path else ["pg_catalog", *path]
 
 
-def _stored(shared: Shared, oid: int, result: int, actual: tuple[int, ...]) -> FunctionCandidate | Missing:
+def _stored(scope: Scope, oid: int, result: int, actual: tuple[int, ...]) -> FunctionCandidate | Ambiguous | Missing:
     """The function that stored text spells by its oid; without a catalog only its types are known."""
-    if shared.catalog is not None:
-        row = proc_row(shared, oid)
+    catalog: Any = scope.shared.catalog
+    if catalog is not None:
+        row = proc_row(scope.shared, oid)
         found = None if row is None else candidate(row, len(actual), (), expand=False)
-        return MISSING if found is None else found
+        if found is None:
+            return MISSING
+        by_own_cast = any(ends in catalog.routines.casts for ends in zip(actual, found.types, strict=True))
+        known = catalog.routines.get(oid)
+        if known is None or by_own_cast or choose(actual, [found]) is found:
+            return found
+        name = (catalog.schema_by_id(known.routine.schema_id).name, known.routine.name)
+        return resolve(scope, name, actual, (), expand=False)  # ALTER TABLE has changed the type of an argument
     unknown = pgdata.ProcRow(oid, "", "", "sql", "f", False, False, "i", 0, result, actual, (), (), (), ())
     return FunctionCandidate(unknown, actual, tuple(range(len(actual))))
 
@@ -76,7 +84,7 @@ def resolve(
     catalog: Any = scope.shared.catalog
     stored_call = _STORED.fullmatch(".".join(name)) if len(name) > 1 else None
     if stored_call is not None:
-        return _stored(scope.shared, int(stored_call[1]), int(stored_call[2]), actual)
+        return _stored(scope, int(stored_call[1]), int(stored_call[2]), actual)
     own = [] if catalog is None else catalog.routines.named(name[-1])
     if not own:
         stored = pgdata.proc_by_oid(stored_name(name))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from typing import Final
 
 from shardforge.errors import QueryError
@@ -41,6 +42,7 @@ _FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
 _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN, STORED_EXTENSION)
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
 _OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
+REGCLASS_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::regclass")
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
 _CONSTANT: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(STORED_ENUM) + r"(\d+)")
 
@@ -156,6 +158,22 @@ def routines_named(text: str) -> set[int]:
     return {int(match[1]) for match in _ROUTINE.finditer(text)}
 
 
+@lru_cache(maxsize=1 << 16)  # DROP asks it of every default
+def relations_named(text: str) -> frozenset[int]:
+    """The oids of the relations that stored text names by regclass constants."""
+    return frozenset(int(match[1]) for match in REGCLASS_CONSTANT.finditer(text))
+
+
+def texts_of(relation: Table | View) -> set[str]:
+    """The stored expressions of a table's or view's columns, indexes and checks."""
+    columns = [column for column in relation.columns if not column.dropped]
+    texts = {column.default for column in columns} | {column.generated for column in columns}
+    if isinstance(relation, Table):
+        texts |= {part.expression for index in relation.indexes for part in index.columns}
+        texts |= {index.predicate for index in relation.indexes} | {check.expression for check in relation.checks}
+    return {text for text in texts if text}
+
+
 def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
     """The domain and those that it is made of, the lowest first."""
     chain = [domain]
@@ -218,16 +236,13 @@ def types_of(relation: Table | View) -> set[int]:
     columns = [column for column in relation.columns if not column.dropped]
     oids = {column.type_oid for column in columns} | {column.domain for column in columns}
     collations = {column.collation for column in columns}
-    texts = {column.default for column in columns} | {column.generated for column in columns}
     if isinstance(relation, Table):
         parts = [part for index in relation.indexes for part in index.columns]
         oids |= {part.type_oid for part in parts}
         collations |= {part.collation for part in parts}
-        texts |= {part.expression for part in parts} | {index.predicate for index in relation.indexes}
-        texts |= {check.expression for check in relation.checks}
     found = set(relation.depends_on_types if isinstance(relation, View) else ())
     return found.union(
-        *map(type_below, oids), *map(_collation_below, collations), *map(types_named, filter(None, texts))
+        *map(type_below, oids), *map(_collation_below, collations), *map(types_named, texts_of(relation))
     )
 
 

@@ -40,9 +40,9 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.store import CatalogStore, names_of
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
-from shardforge.sql.catalog.typenames import types_below, types_of
+from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl import authority
-from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, named_by
+from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.types.base import TypeSettings
 from shardforge.storedtypes import ROW_OIDS
 from shardforge.turns import breathe
@@ -144,7 +144,9 @@ class DdlContext(Protocol):
 class Ddl:
     """One DDL statement under way."""
 
-    def __init__(self, ctx: DdlContext, text: str = "") -> None:
+    def __init__(self, ctx: DdlContext, text: str = "", *, repeated: bool = False) -> None:
+        """`repeated`: the caller begins the statement again after an OutdatedError, if nothing is applied."""
+        self._repeated = repeated
         self.ctx = ctx
         self.text = text
         """The statement, for the positions of errors."""
@@ -156,6 +158,11 @@ class Ddl:
         self._read = ctx.catalog
         """What the statement knows of objects that it has not locked."""
         self._permitted = False
+
+    @property
+    def may_repeat(self) -> bool:
+        """Whether an OutdatedError makes the statement begin again, and not fail."""
+        return self._repeated and not self.has_applied
 
     @property
     def catalog(self) -> CatalogSnapshot:
@@ -231,8 +238,12 @@ class Ddl:
 
     # ---- locks -----------------------------------------------------------------------------------
 
-    async def lock(self, table: Object, mode: TableLockMode, *, nowait: bool = False) -> Object:
-        """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03."""
+    async def lock(self, table: Object, mode: TableLockMode, *, nowait: bool = False, as_read: bool = False) -> Object:
+        """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03.
+
+        If another transaction has changed it, the statement begins again where it may. `as_read`: or else it fails.
+        """
+        read = None if self.ctx.lock_owner.held.get(table.id, 0) & EXCLUSIVE else self._read.relation_by_id(table.id)
         await self.store.locks.acquire(
             self.ctx.lock_owner,
             table.id,
@@ -247,6 +258,8 @@ class Ddl:
             raise OutdatedError(f'relation "{table.name}" does not exist', "42P01")
         if isinstance(found, Sequence):
             self.store.sequences.bar(found)
+        if (as_read or self.may_repeat) and read is not None and found is not read and found != read:
+            raise OutdatedError
         locked: Object = found
         return locked
 
@@ -379,8 +392,7 @@ class Ddl:
                 now = self.current(change)
                 if read is not None and now is not read and now != read:
                     raise OutdatedError
-            before = set() if known is None else named_by(known)
-            for kind, oid in sorted(set() if new is None else named_by(new) - before):
+            for kind, oid in sorted(() if new is None else newly_named(known, new)):
                 await self._keep(kind, oid)
 
     async def _keep(self, kind: str, oid: int) -> None:
@@ -389,6 +401,8 @@ class Ddl:
             return
         named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)
         read = self.current(named, self._read)
+        if read is None and self.current(named) is None:  # it is made along with the object, or is an extension's
+            return
         await self._acquire(kind, oid, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
         now = self.current(named)
         # Schemas, roles and functions may change. Of a relation, the column that a view reads may have gone.
@@ -489,6 +503,10 @@ def _types_below(descriptor: Descriptor | None) -> set[int]:
         return dictionaries_of(descriptor)
     if isinstance(descriptor, UserType):
         return types_below(descriptor)
+    if isinstance(descriptor, Routine):
+        oids = [descriptor.result_type, descriptor.result_domain]
+        oids += [oid for parameter in descriptor.parameters for oid in (parameter.type_oid, parameter.domain)]
+        return set().union(*map(type_below, oids))
     return types_of(descriptor) if isinstance(descriptor, (Table, View)) else set()
 
 

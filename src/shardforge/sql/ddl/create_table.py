@@ -180,7 +180,7 @@ async def _build(
 
 async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
     for target in extras.targets.values():
-        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE)
+        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)  # it is written back
     await ddl.put(*extras.sequences, table, *extras.targets.values())
 
 

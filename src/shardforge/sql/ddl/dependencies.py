@@ -44,6 +44,7 @@ from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.catalog.typenames import (
     cast_name,
     extension_name,
+    relations_named,
     routines_named,
     type_below,
     types_named,
@@ -58,7 +59,6 @@ from shardforge.sql.ddl.drop_plan import DropPlan
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.stored.rules import ruled
-from shardforge.sql.stored.ruleutils import relations_named
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
 from shardforge.turns import breathe

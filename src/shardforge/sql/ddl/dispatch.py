@@ -151,12 +151,12 @@ async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     breathe()  # a script may have many, and each copies the catalog's indexes
     tag = None
     while tag is None:
-        ddl = Ddl(ctx, text)
+        ddl = Ddl(ctx, text, repeated=True)
         with naming_types(ctx.catalog, ctx.search_path):
             try:
                 tag = await _run(ddl, node)
             except OutdatedError:
-                if ddl.has_applied:
+                if not ddl.may_repeat:
                     raise
     return tag
 

@@ -25,7 +25,7 @@ from shardforge.sql.catalog.snapshot import (
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import authority
 from shardforge.sql.ddl.casts import drop_cast, drop_casts_of
-from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.dependencies import Dependents, describe, visible_name
 from shardforge.sql.ddl.drop_absent import drop_absent, skipping
 from shardforge.sql.ddl.drop_column import remove_column
@@ -267,6 +267,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     for known in list(plan.objects.values()):
         plan.objects[known.id] = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
     Dependents(ddl, plan).expand()
+    expanded = ddl.catalog
     plan.objects |= {found.id: found for found in statistics_of(ddl.catalog, plan.relations)}
     settle(ddl, plan, what, cascade=cascade)
     affected: dict[int, StoredRelation] = {t.id: t for t, _ in plan.foreign_keys.values()}
@@ -283,6 +284,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         await ddl.lock_exclusively(other)
     for gone in (*plan.types.values(), *plan.objects.values()):
         await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
+    if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
+        raise OutdatedError
     owners = [relation for relation in plan.relations.values() if isinstance(relation, Table)]
     forgotten = [key for owner in owners for key in owner.foreign_keys]
     forgotten += [key for _, key in plan.foreign_keys.values()]

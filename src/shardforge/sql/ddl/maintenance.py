@@ -84,7 +84,9 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     """None where the table has gone meanwhile, or another has locked it and the statement `skips` such tables."""
     try:
         return await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, nowait=skips)
-    except OutdatedError:
+    except OutdatedError as error:
+        if error.sqlstate != "42P01":
+            raise
         sqlstate, why = "42P01", "relation no longer exists"
     except QueryError as error:
         if not skips or error.sqlstate != "55P03":

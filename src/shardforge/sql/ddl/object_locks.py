@@ -6,7 +6,7 @@ SHARE, for which DROP waits.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
@@ -14,16 +14,20 @@ from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     PUBLIC_SCHEMA,
     Database,
+    Domain,
     Extension,
     Role,
     Routine,
     Schema,
+    Sequence,
     Table,
     View,
 )
 from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.catalog.typenames import relations_named, routines_named, texts_of
 
 EXCLUSIVE: Final = sum(
     1 << mode
@@ -38,9 +42,19 @@ def lock_key(kind: str, oid: int, database: int) -> int:
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 
-def named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
-    """(kind, oid) of the schema and the roles that an object names, and of what its queries and rules read. The
-    system's are left out."""
+def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]:
+    """(kind, oid) of what an object begins to rely on. The system's objects are left out."""
+    found = _named_by(new) - (set() if old is None else _named_by(old))
+    before = [] if old is None else list(_queries(old))
+    for query in _queries(new):
+        if query not in before:  # another query may read other columns of the same relations
+            found |= {("relation", oid) for oid in query.depends_on}
+            found |= {("routine", oid) for oid in query.depends_on_routines} if isinstance(query, View) else set()
+    return {(kind, oid) for kind, oid in found if oid >= FIRST_USER_OID or oid == PUBLIC_SCHEMA}
+
+
+def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
+    """The schema and the roles that an object names, and what its expressions and triggers do."""
     if isinstance(descriptor, Role):
         roles = {*descriptor.member_of, *descriptor.admin_of}
     elif isinstance(descriptor, Extension | NamedObject):
@@ -54,15 +68,28 @@ def named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
     if not isinstance(descriptor, Role | Database | Schema):
         found.add(("schema", descriptor.schema_id))
     if isinstance(descriptor, Table | View):
-        found |= {("relation", oid) for rule in descriptor.rules for oid in rule.depends_on}
-    for query in _queries(descriptor):
-        found |= {("relation", oid) for oid in query.depends_on}
-        found |= {("routine", oid) for oid in query.depends_on_routines}
-    return {(kind, oid) for kind, oid in found if oid >= FIRST_USER_OID or oid == PUBLIC_SCHEMA}
+        found |= {("routine", trigger.routine) for trigger in descriptor.triggers}
+    elif isinstance(descriptor, Sequence) and descriptor.owned_by is not None:
+        found.add(("relation", descriptor.owned_by[0]))
+    elif isinstance(descriptor, Routine) and descriptor.uses is not None:
+        found |= {("relation", oid) for oid in descriptor.uses.relations}
+        found |= {("routine", oid) for oid in descriptor.uses.others}
+    for text in _texts(descriptor):
+        found |= {("relation", oid) for oid in relations_named(text)}
+        found |= {("routine", oid) for oid in routines_named(text)}
+    return found
 
 
-def _queries(descriptor: Descriptor) -> Iterator[View]:
-    """The queries of a view, a materialized view, or a table's policies."""
+def _texts(descriptor: Descriptor) -> Iterable[str]:
+    if isinstance(descriptor, Domain):
+        return [descriptor.default or "", *(check.expression for check in descriptor.checks)]
+    return texts_of(descriptor) if isinstance(descriptor, Table | View) else ()
+
+
+def _queries(descriptor: Descriptor) -> Iterator[View | Rule]:
+    """The queries of a view, a materialized view or a table's policies, and the rules."""
+    if isinstance(descriptor, Table | View):
+        yield from descriptor.rules
     if isinstance(descriptor, View):
         yield descriptor
     elif isinstance(descriptor, Table):

@@ -17,7 +17,7 @@ from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.backfill import verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, find_table, missing
-from shardforge.sql.ddl.partitions import check_rows, join, lineage, read_bound
+from shardforge.sql.ddl.partitions import check_rows, join, lineage, lock_whole, read_bound
 from shardforge.sql.parse import parse_expression
 
 _PASSED: Final = frozenset(
@@ -109,7 +109,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     node = command["def"]["PartitionCmd"]
     found = find_table(ddl, node["name"])
     assert found is not None, "a missing table is an error here"
-    partition = await ddl.lock_exclusively(found)
+    partition = await lock_whole(ddl, found)
     if partition.bound is not None:
         raise QueryError(f'"{partition.name}" is already a partition', "42809")
     family = partition.inheritance

@@ -154,7 +154,18 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         raise QueryError(f'partition "{name}" conflicts with existing default partition "{clash}"', "42P17")
     if clash is not None:
         raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
+    for part in partitions_of(ddl.catalog, parent):
+        if part.bound is not None and part.bound.default:  # it takes fewer rows from now on
+            await lock_whole(ddl, part)
     return bound
+
+
+async def lock_whole(ddl: Ddl, table: Table) -> Table:
+    """Lock a table and all partitions below it exclusively; the table as of then."""
+    locked = await ddl.lock_exclusively(table)
+    for partition in partitions_of(ddl.catalog, locked):
+        await lock_whole(ddl, partition)
+    return locked
 
 
 def _hash_bound(parent: Table, node: Node) -> PartitionBound:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache
+from functools import cache
 from typing import Any, Final
 
 from shardforge.errors import unsupported
@@ -23,7 +23,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
-from shardforge.sql.catalog.typenames import STORED_DOMAIN, stored_cast, stored_field
+from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, stored_cast, stored_field
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
@@ -43,7 +43,6 @@ _FUNCTION_LIKE: Final = (
 )
 _BEFORE_CASE: Final = re.compile(" *\0")
 """What stands where a CASE begins: PostgreSQL begins a line there."""
-_REGCLASS_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::regclass")
 
 
 def format_type(oid: int, typmod: int = -1) -> str:
@@ -106,13 +105,7 @@ def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
         name = name_of(int(match[1]))
         return match[0] if name is None else f"{quote_literal(name)}::regclass"
 
-    return _REGCLASS_CONSTANT.sub(named, text)
-
-
-@lru_cache(maxsize=1 << 16)  # DROP asks it of every default
-def relations_named(text: str) -> frozenset[int]:
-    """The oids of the relations that stored text names by regclass constants."""
-    return frozenset(int(match[1]) for match in _REGCLASS_CONSTANT.finditer(text))
+    return REGCLASS_CONSTANT.sub(named, text)
 
 
 class _Printer:

@@ -11,9 +11,8 @@ from shardforge.sql.catalog.named_objects import ExtendedStatistics, SearchConfi
 from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import IndexRelation
-from shardforge.sql.catalog.typenames import routines_named, type_below
+from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below
 from shardforge.sql.stored.rules import ruled
-from shardforge.sql.stored.ruleutils import relations_named
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
