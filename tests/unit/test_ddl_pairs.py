@@ -14,6 +14,8 @@ SCHEMA = (
     "CREATE TYPE mood AS ENUM ('calm')",
     "CREATE SEQUENCE q",
     "CREATE SCHEMA s",
+    "CREATE ROLE u",
+    "CREATE ROLE w",
     "CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 + 1'",
     "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
     "CREATE TABLE t (id int PRIMARY KEY, a int, b int)",
@@ -23,6 +25,7 @@ SCHEMA = (
     "CREATE TABLE rest PARTITION OF whole DEFAULT",
     "CREATE TABLE loose (k int, n int)",
     "CREATE TABLE base (n int)",
+    "CREATE TABLE heir () INHERITS (base)",
 )
 LOOKS = (
     "SELECT attrelid::regclass::text, attname, atttypid::regtype::text, attnotnull FROM pg_attribute"
@@ -57,6 +60,13 @@ PAIRS = [
     ("ALTER TABLE t DROP b", "ALTER SEQUENCE q OWNED BY t.b"),
     ("ALTER TABLE t DROP b", REPLACE),
     ("ALTER TABLE t SET SCHEMA s", REPLACE),
+    ("DROP ROLE u", "CREATE POLICY own ON t TO u USING (true)"),
+    ("DROP ROLE u", "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO u"),
+    ("CREATE TABLE last () INHERITS (heir)", "ALTER TABLE base RENAME n TO m"),
+    ("CREATE TABLE last () INHERITS (heir)", "ALTER TABLE base ALTER n TYPE bigint"),
+    ("ALTER TABLE t DROP b", "CREATE TABLE copied AS SELECT * FROM t"),
+    ("CREATE RULE r AS ON INSERT TO loose DO ALSO INSERT INTO whole VALUES (1)", "INSERT INTO loose VALUES (1)"),
+    ("GRANT u TO w", "GRANT w TO u"),
     ("DROP TABLE t CASCADE", "CREATE VIEW above AS SELECT a FROM v"),
 ]
 

@@ -63,3 +63,13 @@ async def test_a_role_that_was_made_anew_can_be_set_again() -> None:
         assert (await failure(session, "SET ROLE ann")).sqlstate == "22023"
         for one in (session, other):
             await one.close()
+
+
+@pytest.mark.parametrize("removal", ["DROP SCHEMA s", "DROP OWNED BY reader"])
+async def test_default_privileges_go_with_their_schema_or_their_grantee(removal: str) -> None:
+    granting = "ALTER DEFAULT PRIVILEGES IN SCHEMA s GRANT SELECT ON TABLES TO reader"
+    async with running_node() as node:
+        session = session_of(node)
+        for statement in ("CREATE ROLE reader", "CREATE SCHEMA s", granting, removal, "DROP ROLE reader"):
+            await run_sql(session, statement)
+        assert await run_sql(session, "SELECT count(*) FROM pg_default_acl") == [(0,)]

@@ -170,6 +170,8 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
     if isinstance(found, Table) and found.bound is not None:
         raise QueryError(f'cannot rename inherited column "{node["subname"]}"', "42P16")
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
+    for relation in (found, *members):  # before any change: one of them may get a child meanwhile
+        await ddl.lock_exclusively(relation)
     await _rename_column_of(ddl, found, node["subname"], name)
     for member in members:
         await _rename_column_of(ddl, member, node["subname"], name)
@@ -208,6 +210,8 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
     if not isinstance(found, Table):
         raise refuse_kind(found, "table")
     members = renamed_along(ddl, found, node)
+    for relation in (found, *members):  # before any change: one of them may get a child meanwhile
+        await ddl.lock_exclusively(relation)
     await _rename_constraint_of(ddl, found, node["subname"], name)
     for member in members:
         await _rename_constraint_of(ddl, member, node["subname"], name)

@@ -310,6 +310,10 @@ async def remove(ddl: Ddl, plan: DropPlan) -> None:
     changes += [ddl.change(schema, gone=True) for schema in plan.schemas.values()]
     changes += [ddl.change(routine, gone=True) for routine in plan.routines.values()]
     changes += [ddl.change(table) for table in _survivors(ddl, plan)]
+    database = ddl.catalog.database
+    kept = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
+    if kept != database.default_acls:
+        changes.append(ddl.change(replace(database, default_acls=kept)))
     for relation in plan.relations.values():
         await _forget_storage(ddl, relation)
     await ddl.apply(changes)

@@ -40,6 +40,8 @@ async def alter_family(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
     for command in commands:
         _check_own(ddl, found, command, only=only)
     before = await ddl.lock_exclusively(found) if has_children(found) else found
+    for descendant, _ in () if only else descendants(ddl.catalog, before):
+        await ddl.lock_exclusively(descendant)  # before any change: it may get a child meanwhile
     tag = await alter(ddl, node)
     with ddl.permitted():
         await _pass_columns(ddl, before, node, commands, alter, only=only)

@@ -64,7 +64,11 @@ def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
         roles = {descriptor.owner, *(grant.grantee for grant in chain(descriptor.acl or (), *lists))}
     if isinstance(descriptor, Routine):
         roles |= {operator.owner for operator in descriptor.operators}
-    found = {("role", oid) for oid in roles}
+    elif isinstance(descriptor, Table):
+        roles.update(*(policy.roles for policy in descriptor.policies))
+    defaults = descriptor.default_acls if isinstance(descriptor, Database) else ()
+    roles |= {entry.role for entry in defaults} | {grant.grantee for entry in defaults for grant in entry.acl}
+    found = {("role", oid) for oid in roles} | {("schema", entry.schema) for entry in defaults}
     if not isinstance(descriptor, Role | Database | Schema):
         found.add(("schema", descriptor.schema_id))
     if isinstance(descriptor, Table | View):

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefa
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import chain
 from typing import Final
 
@@ -152,7 +152,7 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             if made is not left:
                 await ddl.put(made)
         database = ddl.catalog.database
-        kept = tuple(entry for entry in database.default_acls if entry.role not in roles)
+        kept = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
         if kept != database.default_acls:
             await ddl.put(replace(database, default_acls=kept))
     return "DROP OWNED"
@@ -182,6 +182,13 @@ def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
 
 
 # ---- default privileges --------------------------------------------------------------------------
+
+
+def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> DefaultPrivileges | None:
+    """Default privileges that give nothing to some roles; None where nothing is left to keep."""
+    acl = tuple(grant for grant in entry.acl if grant.grantee not in roles)
+    usual = () if entry.schema else defaults(entry.kind, entry.role)
+    return None if entry.role in roles or set(acl) == set(usual) else replace(entry, acl=acl)
 
 
 async def alter_default_privileges(ddl: Ddl, node: Node) -> str:

@@ -207,6 +207,8 @@ async def grant_role(ddl: Ddl, node: Node) -> str:
     for granted in node["granted_roles"]:
         group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
         _check_giver(ddl, group)
+        if adds:  # or two transactions could close a circle together
+            group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
         for grantee in node["grantee_roles"]:
             member = await ddl.hold(ddl.role(grantee["RoleSpec"]), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
             if adds and group.id in memberships(ddl.catalog, member, inherited=False) - {member.id}:

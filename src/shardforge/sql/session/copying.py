@@ -33,6 +33,7 @@ from shardforge.sql.session.copy_options import column_list, copy_format, with_c
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.statements import carried_query
+from shardforge.sql.session.table_use import lock_tables
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
     output_function,
@@ -324,11 +325,14 @@ async def create_table_as(session: Session, node: Node, prepared: Prepared, para
         query = statement.node
         if not query.keys() & {"SelectStmt"}:
             raise QueryError("prepared statement is not a SELECT", "42809")
-    inner = session.prepare_parsed(replace(statement, node=query), types, variables=variables)
-    if inner.columns is None:
-        raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     context = session.context()
     context.transaction = session.transaction()
+    inner = None
+    while inner is None or not session.is_fresh(inner):  # the table gets the columns that its rows will have
+        inner = session.prepare_parsed(replace(statement, node=query), types, variables=variables)
+        await lock_tables(session, inner)
+    if inner.columns is None:
+        raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)
     with context.transaction.as_of_now():
         made = await create_table_for_query(into, inner.columns, session.ddl_context(), exists_ok)

@@ -532,7 +532,8 @@ class Session:
         if prepared.locks:
             prepared = await self.made_ready(prepared, transaction)
             executable = prepared.executable
-            assert executable is not None, "a statement over tables is planned"
+            if executable is None:  # a rule was made meanwhile
+                return await utility.run(self, prepared, params)
         if past is not None:
             prepared = await past.begin_statement(transaction, prepared)
             executable = prepared.executable

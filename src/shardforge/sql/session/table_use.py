@@ -70,14 +70,18 @@ def _related(table: Table, catalog: CatalogSnapshot) -> list[Table]:
     return list(seen.values())
 
 
+async def lock_tables(session: Session, prepared: Prepared) -> None:
+    """Lock what the statement uses. A DDL may have come first."""
+    locks, owner = session.instance.catalog.locks, session.lock_owner
+    for table, mode, name in prepared.locks:
+        if not locks.try_acquire(owner, table, mode):
+            await locks.acquire(owner, table, mode, timeout_ms=session.settings.lock_timeout_ms, name=name)
+
+
 async def locked(session: Session, prepared: Prepared) -> Prepared:
     """Lock what the statement uses against DDL; prepared again when a DDL came first."""
-    locks, owner = session.instance.catalog.locks, session.lock_owner
     while True:
-        for table, mode, name in prepared.locks:
-            if not locks.try_acquire(owner, table, mode):
-                timeout_ms = session.settings.lock_timeout_ms
-                await locks.acquire(owner, table, mode, timeout_ms=timeout_ms, name=name)
+        await lock_tables(session, prepared)
         current = session.refreshed(prepared)
         if current is prepared:
             return prepared
