@@ -31,6 +31,7 @@ from shardforge.server.grpc.values import (
     tail_of,
 )
 from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.session.commit_key import COMMITTED_BEFORE, committed_before
 from shardforge.sql.session.cursors import once
 from shardforge.sql.session.instance import Instance
@@ -261,7 +262,7 @@ class _Run:
         check_parameter_count(prepared, len(given.values))
         params = decoded(given.values, self._parameters.decoders(prepared.parameter_types, given.formats))
         try:
-            outcome = await session.run(prepared, params)
+            outcome = await run_undescribed(session.run, prepared, params)
         except DatabaseError as error:
             await self._check_repetition(error)
             raise

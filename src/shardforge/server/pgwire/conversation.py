@@ -30,6 +30,7 @@ from shardforge.server.pgwire.startup import Closed
 from shardforge.server.pgwire.statement_timer import StatementTimer
 from shardforge.server.pgwire.succession import Estate, has_begun
 from shardforge.server.sessions import TermEndedError
+from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.transaction import LeaderNeededError
@@ -498,7 +499,7 @@ class Conversation:
             self._kind = prepared.kind
             if prepared.parameter_types:
                 raise QueryError("there is no parameter $1", "42P02")
-            outcome = await session.run(prepared)
+            outcome = await run_undescribed(session.run, prepared, ())
             if outcome.copy_in is not None or outcome.copy_out is not None:
                 await self._copy(outcome)
             else:

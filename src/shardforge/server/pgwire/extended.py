@@ -18,6 +18,7 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.rows import Shape
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.session.cursors import Cursor, RowSource, later, reads_on
@@ -283,6 +284,14 @@ class Extended:
             check_failed_block(self.session, None if prepared is None else prepared.node)
         self.output.add(self._shape(portal, columns).description)
 
+    def take_back_description(self, portal: Portal) -> bool:
+        """Whether the portal was described just now, and the client will not hear that: its columns may still change.
+
+        PostgreSQL locks a statement's tables when it parses it. Here that happens when it runs.
+        """
+        shape, portal.shape = portal.shape, None
+        return shape is not None and self.output.take_back(shape.description)
+
     def _shape(self, portal: Portal, columns: Sequence[OutputColumn]) -> Shape:
         """How the portal's rows travel, by the settings of this moment."""
         shape = portal.shape
@@ -334,7 +343,15 @@ class Extended:
                 output.complete(self._tag(portal, 0))
                 return None
             portal.ran = True
-            outcome = await session.run(prepared, portal.params, declined=portal.cursor is None)  # by `execute_now`
+            outcome = None
+            while outcome is None:
+                try:
+                    outcome = await session.run(prepared, portal.params, declined=portal.cursor is None)
+                except ReshapedError as error:
+                    if error.before is not prepared or not self.take_back_description(portal):
+                        raise
+                    prepared = portal.prepared = error.now
+                    self.describe_portal(name)
             if outcome.copy_in is not None or outcome.copy_out is not None:
                 return outcome
             portal.tag = await output.send_outcome(outcome, prepared.columns, portal.formats)

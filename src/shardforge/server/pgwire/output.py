@@ -87,6 +87,14 @@ class Output:
         """How many bytes have yet to be written."""
         return self._size
 
+    def take_back(self, message: bytes) -> bool:
+        """Whether this was the last message, and not due: then it is never written."""
+        pieces = self._pieces
+        if len(pieces) == self._due or pieces[-1] != message:
+            return False
+        self._size -= len(pieces.pop())
+        return True
+
     def discard(self) -> None:
         """What is queued is never written."""
         self._pieces, self._size, self._due = [], 0, 0

@@ -29,6 +29,7 @@ from shardforge.server.pgwire.conversation import (
     QUERY,
     SYNC,
     TERMINATE,
+    UNNAMED_PORTAL,
     Conversation,
 )
 from shardforge.server.pgwire.journal import Journal
@@ -341,23 +342,29 @@ class RemoteConversation(Conversation):
 
     async def _hand_over(self, kind: int, body: bytes) -> None:
         """Let the leader answer from this message on. Raises what it says of the transaction so far."""
-        await self._inform(kind, body)
+        describes = await self._inform(kind, body)
         await self._upstream.settle()
         if self._upstream.lost:
             raise LeaderLostError(asked=False)
         self.output.flush()
         self._passing = True
+        if describes:
+            self._pass(DESCRIBE, UNNAMED_PORTAL)
 
-    async def _inform(self, kind: int, body: bytes) -> None:
-        """Bring this node and the leader to know the same, before the leader answers a message."""
+    async def _inform(self, kind: int, body: bytes) -> bool:
+        """Bring this node and the leader to know the same; whether the leader has to describe the portal anew."""
+        describes = False
         if self._remote.behind or self._remote.is_old:
             await self._remote.catch_up()
             bound = body if kind == BIND else self._bound
             if bound is not None:  # the client may have been told what it returns
                 prepared = self.session.prepared.get(_statement_of(bound).decode())
-                if prepared is not None:
+                portal = self._extended.portals.get("") if kind == EXECUTE else None
+                describes = portal is not None and self._extended.take_back_description(portal)
+                if prepared is not None and not describes:
                     self.session.refreshed(prepared)
         await self._remote.hand_over()
+        return describes
 
     def _pass(self, kind: int, body: bytes) -> None:
         """Pass a message on, behind what the leader has to know before it."""

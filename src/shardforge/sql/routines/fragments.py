@@ -18,6 +18,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import Statement, parse
@@ -171,7 +172,7 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     """The rows of a prepared statement."""
     if prepared.kind == "transactionstmt":
         raise QueryError("unsupported transaction command in PL/pgSQL", "0A000")
-    outcome = await frame.host.run(prepared, params)
+    outcome = await run_undescribed(frame.host.run, prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     if outcome.batches is None:

@@ -33,7 +33,7 @@ from shardforge.sql.session.copy_options import column_list, copy_format, with_c
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.statements import carried_query
-from shardforge.sql.session.table_use import lock_tables
+from shardforge.sql.session.table_use import prepare_locked
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
     output_function,
@@ -78,7 +78,7 @@ async def _copy_to(session: Session, node: Node, prepared: Prepared, params: Seq
         outcome = await changefeed.open_feed(session, node, feed)
         return _copy_out(session, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = _what_to_copy(session, node)
-    inner = session.prepare_parsed(replace(prepared.statement, node=query))
+    inner = await prepare_locked(session, replace(prepared.statement, node=query))
     if inner.columns is None:
         into = query.get("SelectStmt", {}).get("intoClause")
         if into is not None:
@@ -327,10 +327,7 @@ async def create_table_as(session: Session, node: Node, prepared: Prepared, para
             raise QueryError("prepared statement is not a SELECT", "42809")
     context = session.context()
     context.transaction = session.transaction()
-    inner = None
-    while inner is None or not session.is_fresh(inner):  # the table gets the columns that its rows will have
-        inner = session.prepare_parsed(replace(statement, node=query), types, variables=variables)
-        await lock_tables(session, inner)
+    inner = await prepare_locked(session, replace(statement, node=query), types, variables)
     if inner.columns is None:
         raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.explain_formats import FORMATS
@@ -105,7 +105,8 @@ async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> 
     if past is not None:
         inner = await past.begin_statement(transaction, inner)
     executable = inner.executable
-    assert executable is not None, "the same statement"
+    if executable is None:  # a rule was made meanwhile
+        raise serialization_failure(cause="change of a definition")
     begun = session.instance.clock.monotonic_ns()
     lines = await executable.analyze(context, params)
     elapsed_ms = (session.instance.clock.monotonic_ns() - begun) / 1e6

@@ -13,6 +13,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.session.cursors import Cursor, RowSource, once, reads_on
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.table_use import prepare_locked
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -113,8 +114,8 @@ async def declare(session: Session, node: Node, prepared: Prepared, params: Sequ
     query = node["query"]
     if "lockingClause" in query.get("SelectStmt", ()):
         query = with_keys(query, session.catalog, session.search_path)
-    inner = session.prepare_parsed(
-        replace(prepared.statement, node=query), prepared.parameter_types, variables=prepared.variables
+    inner = await prepare_locked(
+        session, replace(prepared.statement, node=query), prepared.parameter_types, prepared.variables
     )
     outcome = await session.run(inner, params)
     batches = outcome.batches or once(outcome.rows or [])

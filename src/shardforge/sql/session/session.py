@@ -12,7 +12,7 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from shardforge.chunks import Pile
@@ -24,6 +24,7 @@ from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute.reshaping import ReshapedError, run_undescribed
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import Statement, parse
@@ -35,7 +36,6 @@ from shardforge.sql.session import (
     older_snapshot,
     on_commit,
     read_only,
-    temporary,
     undecided,
     utility,
 )
@@ -48,6 +48,7 @@ from shardforge.sql.session.ddl_context import SessionDdl
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
 from shardforge.sql.session.introspection import UNIX_EPOCH_TO_2000_US, Introspection
 from shardforge.sql.session.large_objects import LargeObjects
+from shardforge.sql.session.leaving import leave
 from shardforge.sql.session.names import Names, names_of
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
 from shardforge.sql.session.past import Past
@@ -58,7 +59,7 @@ from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.sql.session.statements import prepare_statement
 from shardforge.sql.session.table_use import locked
-from shardforge.turns import in_turns, paced
+from shardforge.turns import paced
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 
@@ -270,13 +271,13 @@ class Session:
     def refreshed(self, prepared: Prepared) -> Prepared:
         """`prepared`, made again when the catalog or the settings it was bound to have changed since.
 
-        Raises QueryError 0A000 when its result columns are no longer the same.
+        Raises ReshapedError when its result columns are no longer the same.
         """
         if (prepared.executable is None and prepared.steps is None) or self.is_fresh(prepared):
             return prepared
         again = self.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
         if again.shape != prepared.shape:
-            raise QueryError("cached plan must not change result type", "0A000")
+            raise ReshapedError(prepared, again)
         return again
 
     # ------------------------------------------------------------ transactions
@@ -578,7 +579,11 @@ class Session:
     async def _execute(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
         try:
             prepared = self.prepare(text)
-            result = ([], "") if prepared is None else await self.fetch_all(await self.run(prepared, params))
+            result = (
+                ([], "")
+                if prepared is None
+                else await self.fetch_all(await run_undescribed(self.run, prepared, params))
+            )
         except RecursionError:
             raise too_deep() from None
         await self.finish_implicit()
@@ -586,12 +591,4 @@ class Session:
 
     async def close(self) -> None:
         """The client is gone: roll back, free everything, also if a cursor cannot be closed or this is cancelled."""
-        await followed_by(followed_by(self.rollback(), self._leave), self.routines.python.end)
-
-    async def _leave(self) -> None:
-        with ExitStack() as leaving:
-            leaving.callback(temporary.leave, self)
-            leaving.callback(self.instance.remove, self)
-            leaving.callback(self.advisory.close)
-            leaving.callback(self.channels.close)
-            await in_turns(self.advisory.release_all)
+        await followed_by(followed_by(self.rollback(), partial(leave, self)), self.routines.python.end)

@@ -6,13 +6,16 @@ Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_trigge
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.families import is_whole, members
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.parse import Statement
 
 if TYPE_CHECKING:
     from shardforge.sql.session.prepared import Prepared
@@ -70,7 +73,7 @@ def _related(table: Table, catalog: CatalogSnapshot) -> list[Table]:
     return list(seen.values())
 
 
-async def lock_tables(session: Session, prepared: Prepared) -> None:
+async def _lock_tables(session: Session, prepared: Prepared) -> None:
     """Lock what the statement uses. A DDL may have come first."""
     locks, owner = session.instance.catalog.locks, session.lock_owner
     for table, mode, name in prepared.locks:
@@ -78,10 +81,22 @@ async def lock_tables(session: Session, prepared: Prepared) -> None:
             await locks.acquire(owner, table, mode, timeout_ms=session.settings.lock_timeout_ms, name=name)
 
 
+async def prepare_locked(
+    session: Session, statement: Statement, types: Sequence[int] = (), variables: Variables | None = None
+) -> Prepared:
+    """A query inside another statement, with its tables locked: its columns stay what they are."""
+    session.transaction()  # the locks end with it
+    while True:
+        prepared = session.prepare_parsed(statement, types, variables=variables)
+        await _lock_tables(session, prepared)
+        if session.is_fresh(prepared):
+            return prepared
+
+
 async def locked(session: Session, prepared: Prepared) -> Prepared:
     """Lock what the statement uses against DDL; prepared again when a DDL came first."""
     while True:
-        await lock_tables(session, prepared)
+        await _lock_tables(session, prepared)
         current = session.refreshed(prepared)
         if current is prepared:
             return prepared
