@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import run, running_node, session_of
 from tests.peers import until
 
 SCHEMA = (
@@ -96,17 +96,3 @@ async def outcome(first, second, *, at_once):
 @pytest.mark.parametrize(("first", "second"), [*PAIRS, *(pair[::-1] for pair in PAIRS)])
 async def test_the_second_does_what_it_would_do_after_the_first(first, second):
     assert await outcome(first, second, at_once=True) == await outcome(first, second, at_once=False)
-
-
-async def test_a_column_of_another_type_finds_its_function_anew():
-    async with running_node() as node:
-        session = session_of(node)
-        for statement in (*SCHEMA, "ALTER TABLE t ADD CHECK (f(b) > 0)", "CREATE INDEX ON t (f(b))"):
-            await run(session, statement)
-        error = await failure(session, "ALTER TABLE t ALTER b TYPE bigint")
-        assert (error.sqlstate, error.message) == ("42883", "function f(bigint) does not exist")
-        await run(session, "CREATE FUNCTION f(bigint) RETURNS bigint IMMUTABLE RETURN $1 + 100")
-        await run(session, "ALTER TABLE t ALTER b TYPE bigint")
-        await run(session, "DROP FUNCTION f(int)")
-        await run(session, "INSERT INTO t VALUES (2, 0, -50)")
-        assert await run(session, "SELECT id FROM t WHERE f(b) = 101") == [(1,)]

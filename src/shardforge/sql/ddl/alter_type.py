@@ -23,6 +23,7 @@ from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.backfill import Evaluate, evaluator, verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.conversion import Taken
+from shardforge.sql.ddl.create_index import require_class
 from shardforge.sql.ddl.definition import check_collation
 from shardforge.sql.ddl.dependencies import describe
 from shardforge.sql.ddl.files import is_convertible
@@ -33,6 +34,7 @@ from shardforge.sql.ddl.statistics import retext_statistics
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.execute.key_types import check_comparable
 from shardforge.sql.parse import parse_expression
+from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, is_volatile
 from shardforge.sql.types.registry import format_type
@@ -207,6 +209,8 @@ def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
             after = replace(before, expression=text(before.expression), type_oid=bound.type)
         if after.type_oid != before.type_oid:
             build.require_order(after.type_oid, index.method)
+            if index.method not in ("btree", "hash") and not after.operator_class:
+                require_class(index.method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
             if after.operator_class:
                 named = class_named(index.method, after.operator_class, after.type_oid)
                 if named == default_class(index.method, after.type_oid):

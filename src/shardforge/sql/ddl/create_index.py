@@ -78,8 +78,9 @@ async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
         name = ""
     method = node.get("accessMethod", "btree")
     parts = tuple(index_part(ddl, table, item["IndexElem"], method) for item in node["indexParams"])
+    include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
     if not name:
-        name = ddl.free_name(schema, index_names(ddl.catalog, table, parts))
+        name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
     if node.get("unique") and any(_is_loose_expression(table, part) for part in parts):
         raise unsupported("a unique index over an expression with a nondeterministic collation")
     predicate = node.get("whereClause")
@@ -91,7 +92,7 @@ async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
         columns=parts,
         unique=bool(node.get("unique")),
         predicate=None if predicate is None else expressions.predicate(ddl, table, predicate),
-        include=tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", [])),
+        include=include,
         method=method,
         options=kept(options),
         nulls_not_distinct=bool(node.get("nulls_not_distinct")),
@@ -166,7 +167,13 @@ def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[
         raise QueryError(f'access method "{method}" does not support ASC/DESC options', "0A000")
     if node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
         raise QueryError(f'access method "{method}" does not support NULLS FIRST/LAST options', "0A000")
-    if "opclass" not in node and default_class(method, type_oid, sources) is None:
+    if "opclass" not in node:
+        require_class(method, type_oid, sources)
+
+
+def require_class(method: str, type_oid: int, sources: frozenset[str]) -> None:
+    """42704 when the method has no default class for the type."""
+    if default_class(method, type_oid, sources) is None:
         raise QueryError(
             f'data type {format_type(type_oid, None)} has no default operator class for access method "{method}"',
             "42704",

@@ -125,13 +125,15 @@ async def _add_index(
     schema = schema_of(ddl, table)
     taken = {i.name for i in table.indexes} | {table.name}
     oid = TableId(await ddl.new_oid())
+    include = tuple(ids[i] for i in index.include)
+    names = index_names(ddl.catalog, table, parts, "excl" if index.exclusion else "idx", include)
     copied = replace(
         index,
         id=oid,
         columns=parts,
         number=oid,
-        include=tuple(ids[i] for i in index.include),
-        name=ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl" if index.exclusion else "idx"), taken),
+        include=include,
+        name=ddl.free_name(schema, names, taken),
         constraint_oid=await ddl.new_oid() if index.exclusion else 0,
         parent=0,
         replica_identity=False,

@@ -396,8 +396,8 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
         indexes = tuple(replace(own, parent=index.id) if known.id == own.id else known for known in partition.indexes)
         return await _put(ddl, replace(partition, indexes=indexes))
     oid = TableId(await ddl.new_oid())
-    name = ddl.free_name(schema_of(ddl, partition), index_names(ddl.catalog, partition, columns))
     include = tuple(ids[attnum] for attnum in index.include)
+    name = ddl.free_name(schema_of(ddl, partition), index_names(ddl.catalog, partition, columns, include=include))
     made = replace(
         index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id, comment=None
     )

@@ -69,7 +69,12 @@ def _expression_name(expression: str) -> str:
 
 
 def index_names(
-    catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexColumn], label: str = "idx"
+    catalog: CatalogSnapshot,
+    table: Table,
+    parts: Iterable[IndexColumn],
+    label: str = "idx",
+    include: Iterable[int] = (),
 ) -> Iterator[str]:
-    """The names to try for an index that was given none."""
-    return object_names(table.name, "_".join(column_labels(catalog, table, parts)), label)
+    """The names to try for an index that was given none. `include`: the ids of its further columns."""
+    named = [*parts, *(IndexColumn(column_id, None, 0) for column_id in include)]
+    return object_names(table.name, "_".join(column_labels(catalog, table, named)), label)
