@@ -104,10 +104,10 @@ async def test_a_unique_index_newer_than_the_snapshot_is_kept_up_and_checked(wri
     await run(ddl, "create unique index items_code on items (code)")
     free = "insert into items values (2000, 0, 7) on conflict (code) do nothing returning id"
     assert await run(writer, free) == [(2000,)]
-    for clause in ("", "on conflict (code) do nothing"):
+    for clause, sqlstate in (("", "23505"), ("on conflict (code) do nothing", "40001")):
         await run(writer, "savepoint s")
         error = await failure(writer, f"insert into items values (2001, 0, 10) {clause}")
-        assert error.sqlstate == "40001"  # the entry is newer than the snapshot
+        assert error.sqlstate == sqlstate  # the entry is newer than the snapshot
         await run(writer, "rollback to s")
     await run(writer, "commit")
     assert await run(ddl, "select id from items where code = 7") == [(2000,)]
