@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.errors import TransactionError
 from shardforge.ids import INFINITY
 from shardforge.sql.execute import foreign_keys
 from shardforge.sql.session.instance import Instance
@@ -40,7 +41,7 @@ async def _checked_first(process: CommitProcess) -> None:
             await commit.validate_reads(
                 process._coordinator.router, reads, transaction.id, transaction.snapshot, INFINITY
             )
-        except Exception:
+        except TransactionError:
             transaction.reads = reads  # it fails again, and ends as it should
         else:
             await asyncio.sleep(LATE_SECONDS)
