@@ -2,7 +2,7 @@
 
 A copy of 50 MB takes 25 ms, most of it for fresh memory. So one is made piece by piece, with a breath after each.
 Pieces of bytes are joined on a thread: CPython lets the interpreter go while it joins many bytes. Pieces of text are
-added to a local variable with `+=` (`grown`): a string that nothing else refers to grows in place.
+added to a text that nothing else refers to, which grows in place (`grown`).
 
     copies.part(body, start, end)       body[start:end]
     copies.encoded(text)                text.encode()
@@ -19,7 +19,7 @@ from itertools import chain
 from operator import itemgetter, methodcaller
 from typing import Any, Final
 
-from shardforge.text_moves import ASCII, LONG, moved, width
+from shardforge.text_moves import LONG, filled
 from shardforge.turns import breathe, each, on_thread
 
 PIECE: Final = 1 << 20
@@ -102,13 +102,11 @@ def slices(data: Any, size: int) -> Iterator[Any]:
 
 def grown(pieces: Iterable[str]) -> str:
     """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
-    found, widest = "", ASCII
-    for piece in _short(pieces):
-        before, widest = widest, widest if piece.isascii() else max(widest, width(piece))
-        if widest > before or len(found) < LONG <= len(found) + len(piece):
-            found = moved(found, piece, widest)
-        else:
-            found += piece  # compiled, this is in place only where both are declared to be texts
+    found, left = "", _short(pieces)
+    for piece in left:
+        if len(found) + len(piece) >= LONG:
+            return filled(chain((found, piece), left))
+        found += piece  # compiled, this is in place only where both are declared to be texts
     return found
 
 

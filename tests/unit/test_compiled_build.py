@@ -188,8 +188,8 @@ LONG_TEXTS = {
 @pytest.mark.parametrize("name", LONG_TEXTS)
 def test_a_long_text_grows_in_place(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is copied for each piece is there twice for a moment, and takes the square of its length."""
-    monkeypatch.setattr("shardforge.text_moves._ROOM", 0)  # it would count, though nobody touches it
     text = "x" * (16 * copies.PIECE)
+    monkeypatch.setattr("shardforge.text_moves._ROOM", len(LONG_TEXTS[name](text)))  # untouched room would count
     tracemalloc.start()
     try:
         made = LONG_TEXTS[name](text)

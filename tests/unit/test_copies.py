@@ -40,6 +40,8 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
 @pytest.mark.parametrize("pieces", list(permutations(["plain", "größe", "日本\ud800", "a😀"], 3)))
 def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tuple[str, ...], monkeypatch) -> None:
     monkeypatch.setattr(text_moves, "_AT_ONCE", 2)
+    monkeypatch.setattr(text_moves, "_ROOM", 3)
+    monkeypatch.setattr(copies, "LONG", 1)
     made, whole = copies.grown(pieces), "".join(pieces)
     assert (made, hash(made), sys.getsizeof(made)) == (whole, hash(whole), sys.getsizeof(whole))
     assert sys.getrefcount(made) == sys.getrefcount(whole)
