@@ -31,6 +31,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import registry as types
 from shardforge.storage import valuecodec
+from shardforge.telemetry import COMPILED
 
 T = TypeVar("T")
 Case = tuple[str, Callable[[], Callable[[], Any]]]
@@ -300,6 +301,8 @@ def main() -> None:
     parser.add_argument("--shown", type=float, default=25)
     parser.add_argument("--only", default="", help="words in the names of calls, separated by commas")
     options = parser.parse_args()
+    if COMPILED:
+        parser.error("it needs the plain build: the pacer of the compiled one cannot be replaced")
     with tempfile.TemporaryDirectory(prefix="shardforge-breaths-") as folder:
         asyncio.run(in_a_session(folder, options))
 
