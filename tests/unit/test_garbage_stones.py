@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from shardforge.ids import META_SHARD
+from shardforge.shard import sweep
 from shardforge.shard.remote.calls import Head, Sweep
 from shardforge.shard.remote.service import ShardService
 from shardforge.storage import mvcc
@@ -96,10 +97,24 @@ async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(remote, monkey
         assert await table.collected() == []
 
 
+async def test_a_row_with_very_many_versions_is_swept_in_several_commands_and_its_tombstone_last(monkeypatch):
+    monkeypatch.setattr(garbage, "SWEEP_PAIRS", 10)
+    monkeypatch.setattr(sweep, "is_stone", lambda *_: False)
+    async with running_node() as node:
+        table = Table(node)
+        await table.change(FILL[0], "INSERT INTO t VALUES (1, 0)", *["UPDATE t SET n = n + 1"] * 100, "DELETE FROM t")
+        collector = table.store.garbage
+        collector._retention_us = 0
+        await collector.sweep(table.shard)
+        assert [mvcc.is_row(key) for key in table.versions()] == [False]
+        await collector.sweep(table.shard)
+        assert table.versions() == []
+
+
 def as_led_elsewhere(table):
     """The shard, with its sweeps answered as for another node."""
     replica = table.shard.replica
-    service = ShardService(table.store.host, Mock(), table.store._blocking, Mock())
+    service = ShardService(table.store.host, Mock(), Mock())
     head = Head(replica.id, table.store.serving_term, replica.descriptor.epoch, 0)
     remote = SimpleNamespace(sweep=lambda *asked: service.answer(Sweep(head, *asked)))
     return SimpleNamespace(remote=remote, replica=replica, descriptor=replica.descriptor, term=1)

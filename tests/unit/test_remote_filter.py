@@ -186,7 +186,7 @@ def served(remote_filters: RemoteFilters) -> ShardService:
     )
     host = SimpleNamespace(find=lambda _: replica)
     network = SimpleNamespace(serve=lambda *_: None)
-    return ShardService(host, network, None, remote_filters)  # type: ignore[arg-type]
+    return ShardService(host, network, remote_filters)  # type: ignore[arg-type]
 
 
 async def pages(remote_filters: RemoteFilters, *, reverse: bool, rows_max: int = 4_096) -> list[Scanned]:

@@ -103,7 +103,7 @@ class Serving:
         self._settings = settings
         self._founders = founders
         self._started_us = started_us
-        self._service = ShardService(host, peering.network, blocking, read_remote_filter)
+        self._service = ShardService(host, peering.network, read_remote_filter)
         self._leaders = ShardLeaders(host, peering.calls, blocking)
         self._supervisor: Supervisor | None = None
         self._giving_way: asyncio.Task[None] | None = None

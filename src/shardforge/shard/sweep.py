@@ -6,11 +6,16 @@ stays for a while, as a *stepping stone* at which a scan can give others their t
 
 from __future__ import annotations
 
+import asyncio
 from hashlib import blake2b
 from typing import Final
 
+from shardforge.ids import Timestamp
+from shardforge.shard.command import Collect, Outcome
+from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Engine, Outline
+from shardforge.storage.engine import Outline
+from shardforge.turns import each, in_turns
 
 STONES: Final = 32
 STONES_US: Final = 600_000_000
@@ -27,8 +32,32 @@ def is_much(removed: int, pairs_max: int) -> bool:
     return 3 * removed > pairs_max
 
 
-def swept(engine: Engine, start: bytes, end: bytes, horizon: int, pairs_max: int) -> mvcc.Garbage:
-    """The garbage among the first pairs of a span, but for stones. Blocks."""
-    keys, resume = mvcc.garbage(Outline(engine), start, end, horizon, pairs_max)
-    others = [key for key in keys if not is_stone(mvcc.key_of(key), horizon // STONES_US)]
-    return mvcc.Garbage(others if is_much(len(others), pairs_max) else keys, resume)
+async def sweep_step(
+    replica: Replica, start: bytes, horizon: Timestamp, pairs_max: int, deletions_since: Timestamp
+) -> tuple[int, bytes | None]:
+    """Remove the garbage among the first pairs from a key on: how many, and where to go on. None: it is the end.
+
+    Raises: StorageError.
+    """
+    keys, resume = await in_turns(_garbage, replica, start, horizon, pairs_max)
+    for at in range(0, len(keys), 2 * pairs_max):
+        await _ordered(replica, Collect(keys[at : at + 2 * pairs_max], horizon, deletions_since))
+    return len(keys), resume
+
+
+def _garbage(replica: Replica, start: bytes, horizon: Timestamp, pairs_max: int) -> mvcc.Garbage:
+    end = replica.descriptor.span.end
+    keys, resume = mvcc.garbage(Outline(replica.engine), start, end, horizon, pairs_max, in_turns=True)
+    others = [key for key in each(keys) if not is_stone(mvcc.key_of(key), horizon // STONES_US)]
+    if is_much(len(others), pairs_max):
+        keys = others
+    if len(keys) > 2 * pairs_max:  # one of several commands may be lost: a tombstone must not go before what it hides
+        keys = [key for key in each(keys) if mvcc.is_row(key)]
+    return mvcc.Garbage(keys, resume)
+
+
+async def _ordered(replica: Replica, command: Collect) -> None:
+    """Return when it is applied or lost. What a lost one names is found again by the next sweep."""
+    ended: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+    replica.propose(command, lambda outcome: None if ended.done() else ended.set_result(outcome))
+    await ended

@@ -550,11 +550,14 @@ class Garbage(NamedTuple):
     resume: bytes | None
 
 
-def garbage(reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: int = 10_000) -> Garbage:
+def garbage(
+    reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: int = 10_000, *, in_turns: bool = False
+) -> Garbage:
     """Find versions that no reader at or after `horizon` sees, looking at up to `pairs_max` pairs.
 
     Of each key's versions at or before the horizon only the newest stays, and not even that if it is
-    a tombstone. The caller removes the keys and goes on from `resume`.
+    a tombstone. The caller removes the keys and goes on from `resume`. The last key is looked at whole.
+    `in_turns`: others may run meanwhile.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []
@@ -567,6 +570,8 @@ def garbage(reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: i
                 return Garbage(keys, key)
             current, settled = key, False
         looked += 1
+        if in_turns and not looked % LOOKED_AT_ONCE:
+            breathe()
         if engine_key[-8:] < visible or not start <= key < end:
             continue
         if settled or not engine_key[-1] & 1:

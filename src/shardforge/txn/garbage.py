@@ -17,7 +17,6 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
@@ -25,11 +24,12 @@ from shardforge.errors import ConsensusError, StorageError
 from shardforge.ids import INFINITY, ShardId, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.keytables import KeyTable
-from shardforge.ports import Blocking, Clock
+from shardforge.ports import Clock
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.replica import Replica
 from shardforge.shard.router import Router
-from shardforge.shard.sweep import STONES_US, is_much, is_stone, swept
+from shardforge.shard.sweep import STONES_US, is_much, is_stone, sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 from shardforge.turns import due, tried
@@ -77,7 +77,6 @@ class GarbageCollector:
         snapshots: Snapshots,
         newest_timestamp: Callable[[], Timestamp],
         clock: Clock,
-        blocking: Blocking,
         retention_us: int,
         holds: Holds,
         lacks_space: Callable[[], bool] = lambda: False,
@@ -88,7 +87,6 @@ class GarbageCollector:
         self._snapshots = snapshots
         self._newest_timestamp = newest_timestamp
         self._clock = clock
-        self._blocking = blocking
         self._retention_us = retention_us
         self._holds = holds
         self._hold_ended = False
@@ -263,48 +261,33 @@ class GarbageCollector:
 
     async def sweep(self, participant: Participant) -> None:
         """Look at every version of a shard once, and collect what is garbage."""
-        if participant.remote is None:
-            await self._sweep_here(participant)
-            return
-        at = participant.descriptor.span.start
-        while participant.term:
+        at: bytes | None = participant.descriptor.span.start
+        while at is not None and participant.term:
             horizon = self.horizon()
             self.kept_from = max(self.kept_from, horizon)
             try:
-                since = self._holds.deletions_since
-                step = await participant.remote.sweep(at, horizon, SWEEP_PAIRS, since)
-            except ConsensusError as error:
+                removed, at = await self._sweep_step(participant, at, horizon)
+            except (ConsensusError, StorageError) as error:
+                if participant.remote is None and participant.term:
+                    raise
                 logger.debug("shard %d is not swept now: %s", participant.replica.id, error)
                 return
-            self._note_swept(participant, step.collected)
-            if not step.resume:
-                return
-            at = step.resume
-            await self._clock.sleep(SWEEP_PAUSE_SECONDS)
+            self._note_swept(participant, removed)
+            if at is not None:
+                await self._clock.sleep(SWEEP_PAUSE_SECONDS)
+
+    async def _sweep_step(self, participant: Participant, at: bytes, horizon: Timestamp) -> tuple[int, bytes | None]:
+        replica, since = participant.replica, self._holds.deletions_since
+        if participant.remote is None:
+            assert isinstance(replica, Replica), "it is led here"
+            return await sweep_step(replica, at, horizon, SWEEP_PAIRS, since)
+        step = await participant.remote.sweep(at, horizon, SWEEP_PAIRS, since)
+        return step.collected, step.resume or None
 
     def _note_swept(self, participant: Participant, removed: int) -> None:
         self.collected += removed
         if is_much(removed, SWEEP_PAIRS):
             self._unswept.setdefault(participant.replica.id, Timestamp(self._newest_timestamp() + STONES_US))
-
-    async def _sweep_here(self, participant: Participant) -> None:
-        replica = participant.replica
-        span = replica.descriptor.span
-        at: bytes | None = span.start
-        while at is not None and replica.leader_term:
-            horizon = self.horizon()
-            self.kept_from = max(self.kept_from, horizon)
-            try:
-                keys, at = await self._blocking.run(partial(swept, replica.engine, at, span.end, horizon, SWEEP_PAIRS))
-            except StorageError:
-                if replica.leader_term:
-                    raise
-                return  # it was closed on the way: the shard is not this node's any more
-            if keys:
-                self._note_swept(participant, len(keys))
-                participant.defer(Collect(keys, horizon, self._holds.deletions_since), _ignore)
-            if at is not None:
-                await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 
 
 def _ignore(_: Outcome) -> None:

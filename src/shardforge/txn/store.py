@@ -116,7 +116,7 @@ class Store:
         self.holds = Holds(host.meta.engine, clock)
         newest = lambda: self.oracle.last  # noqa: E731
         self.garbage = GarbageCollector(
-            self.router, self.snapshots, newest, clock, blocking, retention_us, self.holds, host.lacks_space
+            self.router, self.snapshots, newest, clock, retention_us, self.holds, host.lacks_space
         )
         self.coordinator = Coordinator(
             host.node,

@@ -16,8 +16,8 @@ from msgspec import Struct
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.ports import Blocking, Network
-from shardforge.shard.command import Begin, Collect, Command, Outcome, Run
+from shardforge.ports import Network
+from shardforge.shard.command import Begin, Command, Outcome, Run
 from shardforge.shard.host import Host
 from shardforge.shard.remote import calls
 from shardforge.shard.remote.calls import (
@@ -44,7 +44,7 @@ from shardforge.shard.remote.calls import (
     Where,
 )
 from shardforge.shard.replica import Replica
-from shardforge.shard.sweep import swept
+from shardforge.shard.sweep import sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Pair
 from shardforge.storage.large_values import is_stub
@@ -69,9 +69,8 @@ log = logging.getLogger("shardforge.shard")
 class ShardService:
     """The replicas of one node, for whoever serves."""
 
-    def __init__(self, host: Host, network: Network, blocking: Blocking, remote_filters: RemoteFilters) -> None:
+    def __init__(self, host: Host, network: Network, remote_filters: RemoteFilters) -> None:
         self._host = host
-        self._blocking = blocking
         self._remote_filters = remote_filters
         network.serve(calls.METHOD, self._on_call)
 
@@ -144,13 +143,8 @@ class ShardService:
     async def _sweep(self, replica: Replica, call: Sweep) -> Answer:
         if not replica.leader_term:
             return _not_leader(replica)
-        end = replica.descriptor.span.end
-        keys, resume = await self._blocking.run(
-            lambda: swept(replica.engine, call.start, end, call.horizon, call.pairs_max)
-        )
-        if keys:
-            replica.propose(Collect(keys, call.horizon, call.deletions_since), _ignore)
-        return Swept(len(keys), resume or b"")
+        removed, resume = await sweep_step(replica, call.start, call.horizon, call.pairs_max, call.deletions_since)
+        return Swept(removed, resume or b"")
 
     # ---- what is read ----------------------------------------------------------------------------
 
@@ -250,7 +244,3 @@ def _reached(replica: Replica, serving_term: int) -> Answer:
 
 def _not_leader(replica: Replica) -> Answer:
     return NotLeader(replica.lead or NodeId(0))
-
-
-def _ignore(_: Outcome) -> None:
-    """What a lost Collect names is found again by the next sweep."""
