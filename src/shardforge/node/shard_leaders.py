@@ -20,7 +20,7 @@ from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.storage.engine import Pair, Snapshot
 
-SURVEY_PAIRS = 20_000
+SURVEY_PAIRS = 3_000
 """What is looked at on a thread at a time."""
 BEHIND_MAX = 1_000
 """By how many entries a follower may lag when a shard is split: it makes the child by itself only from the log."""
