@@ -23,7 +23,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
 from shardforge.storage.large_values import is_stub
 from shardforge.storage.newest_cache import Entry
-from shardforge.turns import each
+from shardforge.turns import each, paced
 from shardforge.txn.participant import Participant
 from shardforge.txn.remote_filter import RemoteFilter
 
@@ -206,7 +206,7 @@ async def settled_part(
         if owners:
             descriptor = participant.descriptor
             try:
-                low, high = await _add_intents(participant, low, high, intents, reverse=reverse)
+                low, high = await paced(_add_intents(participant, low, high, intents, reverse=reverse))
             except StaleSpanError:
                 await moved(participant)
                 continue
