@@ -9,6 +9,7 @@ from __future__ import annotations
 from asyncio import CancelledError, Future, get_running_loop
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final, Protocol, cast
 
 from msgspec.msgpack import Decoder
@@ -50,6 +51,8 @@ from shardforge.txn.standby import FixedOracle, NoGarbage, NoLease
 from shardforge.txn.transaction import ROW_BYTES_MAX
 from shardforge.txn.writes import WriteBuffer, WriteMemory
 
+TOLD_MAX: Final = 4_000
+"""Writes that one step carries: each node needs a few milliseconds for them."""
 LOCKED_MAX: Final = 256
 LOCKED_BYTES_MAX: Final = 4096
 """So many locked rows, none larger than that, are remembered, so that the next statement need not ask for them."""
@@ -303,16 +306,29 @@ class RemoteTransaction(Transaction):
         return step
 
     def _told(self) -> Sequence[tuple[bytes, bytes | None, bool]]:
-        """The writes that the leader is told of now. Many are kept there only."""
-        values = self.writes.values
-        told = [(key, values[key], blind) for key, blind in self._untold.items()]
-        self._untold = {}
-        if self.writes.large:
+        """The writes that the leader is told of now: TOLD_MAX at most. Many are kept there only."""
+        values, untold = self.writes.values, self._untold
+        if len(untold) <= TOLD_MAX:
+            told = [(key, values[key], blind) for key, blind in untold.items()]
+            self._untold = {}
+        else:
+            told = [(key, values[key], untold.pop(key)) for key in list(islice(untold, TOLD_MAX))]
+        if self.writes.large and not self._untold:
             self._forget_writes()
         return told
 
+    async def _tell_most(self) -> None:
+        """Let the leader have writes, until one step can carry the rest. No statement begins with these steps."""
+        begins, wanted = self._begins, self._wanted
+        self._begins, self._wanted = False, []
+        while len(self._untold) > TOLD_MAX:
+            await self._remote.ask(self._step(Hold(False), written=True))
+        self._begins, self._wanted = begins, wanted
+
     async def _ask(self, request: messages.Request, decoder: Decoder[Any], *, written: bool = False) -> Any:
         """The answer to a request. Raises LeaderNeededError when the catalog has changed since the binding."""
+        if written and len(self._untold) > TOLD_MAX:
+            await self._tell_most()
         answer = await self._remote.ask(self._step(request, written=written))
         if not answer:
             self.resume(wrote=False)
@@ -465,6 +481,8 @@ class RemoteTransaction(Transaction):
         Raises what a commit of the leader's raises, and LeaderLostError where the commit has not been asked for.
         """
         assert self._open, "the transaction has ended"
+        if len(self._untold) > TOLD_MAX:
+            await self._tell_most()
         self._open = self._begins = False
         if not self.changes and self.isolation is Isolation.READ_COMMITTED:
             if self.holds_any:
