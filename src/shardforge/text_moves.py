@@ -2,7 +2,7 @@
 
 Python keeps all characters of a text in as many bytes as its widest needs. So `text += "é"` copies all of a text that
 was ASCII. And glibc copies a text that has outgrown a free part of its heap, but never one that has pages of its own.
-Room that is there before it is touched gets pages of two megabytes, which the kernel frees twenty times as fast.
+Room that is there before it is touched gets pages of two megabytes, which the kernel frees ten times as fast.
 """
 
 from __future__ import annotations
