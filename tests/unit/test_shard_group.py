@@ -163,6 +163,26 @@ async def test_who_is_about_to_read_an_entry_has_it_at_once(group: Group):
     assert follower.applied == leader.applied
 
 
+@given_by(run, 1, 2, 3)
+async def test_who_asks_for_an_entry_while_the_engine_takes_no_writes_is_called_behind_it(group: Group):
+    await group.write(1)
+    await group.settled(b"1")
+    leader = await group.leader()
+    node = next(node for node in group.hosts if node != leader.lead)
+    follower, asked, seen = group.replica(node), [], []
+    follower.engine.write_rate = lambda: asked.append(follower.applied) or 0.0
+    group.fabric.isolate(NodeId(node))
+    for number in range(2, 5):
+        await group.write(number, among=set(group.hosts) - {node})
+    group.fabric.cut.clear()
+    await until(lambda: asked or None)  # the three entries are about to be written at once
+    amid = leader.applied - 1
+    assert follower.when_applied(amid, lambda: seen.append(follower.applied))
+    del follower.engine.write_rate
+    await group.settled(b"4")
+    assert seen == [amid]
+
+
 def test_a_node_is_at_rest_when_nothing_was_done_for_a_while() -> None:
     rest = Rest(100)
     assert not rest.seen(1_000, 5, 7)

@@ -222,9 +222,9 @@ class StateMachine:
         self._moments.setdefault(index, []).append(seen)
         return True
 
-    def is_awaited(self, index: int) -> bool:
-        """Whether somebody is to be called between entry `index` and the next one."""
-        return index in self._moments
+    def is_awaited(self, first: int, last: int) -> bool:
+        """Whether somebody is to be called behind one of the entries from `first` to `last`."""
+        return bool(self._moments) and any(index in self._moments for index in range(first, last + 1))
 
     # ---- the state as a whole --------------------------------------------------------------------
 

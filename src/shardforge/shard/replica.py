@@ -358,20 +358,22 @@ class Replica(GroupMember):
             if not all(isinstance(command, Commit) for command in commands):
                 break
             run.append(commands)
-            if self.is_awaited(entry.index):
+            if self.is_awaited(entry.index, entry.index):
                 break
         return run
 
     async def _take_run(self, entries: Sequence[Entry], run: Sequence[Sequence[Command]]) -> None:
         """Apply such entries when the engine takes them."""
-        if entries[0].index != self.applied + 1:  # the engine was replaced by one that has some of them
+        if self.engine.write_rate() != math.inf:
+            await self._wait_for_engine(sum([len(entry.data) for entry in entries]))
+        first, last = entries[0].index, entries[-1].index
+        # Meanwhile the engine may have been replaced by one that has some of them, or somebody may have asked for one.
+        if first != self.applied + 1 or self.is_awaited(first, last - 1):
             for entry in entries:
                 await self._take(entry)
             return
-        if self.engine.write_rate() != math.inf:
-            await self._wait_for_engine(sum([len(entry.data) for entry in entries]))
         self._carry_out_run(entries, run)
-        self._reader.applied(self.state, entries[0].index)
+        self._reader.applied(self.state, first)
 
     async def _wait_for_engine(self, size: int) -> None:
         """Return when the engine takes so many bytes at once: its own waiting would stop the event loop."""
