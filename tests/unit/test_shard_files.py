@@ -65,6 +65,22 @@ def test_an_engine_that_is_staged_while_another_is_renewed_has_its_own_folder(tm
         one.close()
 
 
+def test_damaged_files_are_kept_when_a_snapshot_takes_their_place(tmp_path: Path) -> None:
+    directory, files = opened(tmp_path)
+    old, log = files.open()
+    put(old, OLD, 1)
+    old.flush()
+    old.damage = DamageError("a block is damaged")
+    staged = files.stage()
+    put(staged, NEW, 5)
+    engine = files.install(staged, old, log)
+    (kept,) = (directory.path / "damaged").iterdir()
+    assert "a block is damaged" in (kept / "damage.txt").read_text()
+    assert list(kept.glob("*.sst"))
+    for one in (engine, log, directory):
+        one.close()
+
+
 def test_a_snapshot_takes_the_place_of_an_engine_that_is_being_read(tmp_path: Path) -> None:
     directory, files = opened(tmp_path)
     old, log = files.open()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.shard.command import Commit, CommitRecord, Outcome
 from shardforge.shard.repair import Repair
 from shardforge.storage import mvcc
@@ -89,6 +89,28 @@ async def test_a_replica_whose_repair_takes_long_counts_as_damaged(group: Group,
     host = group.hosts[leader._with.node]
     assert leader.id not in host.damaged()
     await until(lambda: leader.id in host.damaged() or None)
+
+
+@given_by(run, 1, 2, 3)
+async def test_a_snapshot_ends_the_repair_of_a_follower_that_fell_behind(
+    group: Group, *, monkeypatch: pytest.MonkeyPatch
+):
+    await group.write(1)
+    await group.settled(b"1")
+    leader = await group.leader()
+    node = next(node for node in group.hosts if node != leader.lead)
+    follower, told = group.replica(node), []
+    monkeypatch.setattr(follower.files, "tell", told.append)
+    monkeypatch.setattr(Repair, "_fetched", lambda self: asyncio.Event().wait())  # as for an entry that is skipped
+    follower.engine.damage = DamageError("a block is damaged")
+    await until(lambda: follower.repair.needs_log or None)
+    group.fabric.isolate(NodeId(node))
+    for number in range(2, 60):
+        await group.write(number, among=set(group.hosts) - {node})
+    group.fabric.cut.clear()
+    await group.settled(b"59")
+    assert (follower.damage, follower.repair.needs_log) == (None, False)
+    assert told == ["a block is damaged. All data of the shard were copied from another node"]
 
 
 def test_a_log_forgets_a_damaged_segment_that_nobody_needs(tmp_path: Path) -> None:

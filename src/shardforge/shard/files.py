@@ -299,10 +299,12 @@ class DiskFiles:
         self._directory.repaired.append(f"shard {self._shard}: {repaired}")
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Make the staged engine the shard's."""
+        """Make the staged engine the shard's. Damaged files are kept for people, up to a limit."""
         assert isinstance(staged, RocksEngine)
         assert isinstance(old, RocksEngine)
         staged.flush()
+        if old.damage is not None:
+            self._directory.keep_damaged(self._shard, old.path, str(old.damage))
         self._directory.use_folder(staged.path, installing=True)
         self._follow(log, staged, staged.path)
         old.close()

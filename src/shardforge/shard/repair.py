@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 SECONDS_MAX: Final = 5.0
 """After so long another replica takes the place. Readers of damaged data wait for twice as long."""
 FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
-"""For one attempt, which may wait for an entry that never comes: a snapshot has replaced it."""
+"""For one attempt, which may wait for an entry that never comes: the node was cut off meanwhile."""
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
 """How long a damaged log is kept for members that lack some of it: they can be sent all data."""
 AGAIN_SECONDS: Final = 0.2
@@ -65,7 +65,7 @@ class Repair:
         """When the damage was met that is being repaired."""
         self._task: asyncio.Task[None] | None = None
         self._leaps = False
-        """Whether the pump itself fetches a state."""
+        """Whether the pump itself brings another state."""
         self._staged: Engine | None = None
         """Another member's state, to be taken by the pump."""
         self._taken: asyncio.Future[Engine] | None = None
@@ -221,6 +221,17 @@ class Repair:
         replica.skip(entries)
         self._finish(damage)
         await blocking.run(partial(replica.files.discard, staged))
+
+    async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
+        """Let the pump install a snapshot. That mends damaged data, and skips the entries that `_fetch` waits for."""
+        damage, self._leaps = self._replica.engine.damage, True
+        try:
+            await self.close()
+            await install()
+        finally:
+            self._leaps = False
+        if damage is not None:
+            self._finish(damage)
 
     def _ahead(self, reached: Applied) -> Sequence[Entry]:
         """The entries that a state has and this replica has not applied. Raises DamageError."""

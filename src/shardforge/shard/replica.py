@@ -289,7 +289,7 @@ class Replica(GroupMember):
         """
         if append.snapshot is not None:
             await self._flushing.settled()
-            await self._install(append.snapshot)
+            await self.repair.give_way(partial(self._install, append.snapshot))
             self._flushing.installed()
         elif not ready.must_sync:
             return
