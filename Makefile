@@ -1,7 +1,7 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
 # Nodes run the compiled build, in the end-to-end tests and `faults` too; all other tests run the source.
 # BUILD=plain or BUILD=compiled chooses one for everything.
-PYTHON  ?= python3
+PYTHON  ?= $(shell python3 fastest_python.py || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
 BIN     := $(PLAIN)/bin
@@ -66,8 +66,8 @@ test: lint layers $(RUNS)/.ready  ## everything that must hold before a commit l
 check: lint types layers
 
 lint: $(READY)
-	$(BIN)/ruff format --check src tests bench hatch_build.py
-	$(BIN)/ruff check src tests bench hatch_build.py
+	$(BIN)/ruff format --check src tests bench *.py
+	$(BIN)/ruff check src tests bench *.py
 
 types: $(READY)
 	$(BIN)/mypy
