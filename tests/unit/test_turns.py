@@ -88,6 +88,38 @@ async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
     assert counts == [expected] * 3
 
 
+@pytest.mark.parametrize("inner", ["paced", "tried"])
+async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
+    monkeypatch: pytest.MonkeyPatch, inner: str
+) -> None:
+    now = 0.0
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
+    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+
+    def piece() -> None:
+        nonlocal now
+        now += 0.4
+
+    async def work() -> None:
+        for _ in range(30):
+            await turns.in_turns(piece) if inner == "paced" else turns.tried(piece)
+            turns.breathe()
+
+    working, seen = asyncio.ensure_future(turns.paced(work())), [now]
+    while not working.done():
+        await asyncio.sleep(0)
+        seen.append(now)
+    assert max(later - earlier for earlier, later in pairwise(seen)) < 1.5
+
+
+async def test_others_are_not_declined_while_paced_work_breathes_in_what_it_tries() -> None:
+    working = asyncio.ensure_future(turns.in_turns(turns.tried, deep, 5))
+    while not working.done():
+        turns.takes_long()
+        await asyncio.sleep(0)
+    assert working.result() == 5
+
+
 async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     now, count, counts = 0.0, 0, list[int]()
     monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)

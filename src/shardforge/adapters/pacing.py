@@ -91,7 +91,8 @@ class _Paced(Coroutine[Any, Any, Any]):
         stack.caller = getcurrent()
         pacer.running = stack
         began = perf_counter() - self._used
-        pacer.ends = began + TURN_SECONDS
+        if outer is None:  # else it shares the turn, or a loop over short paced pieces would never end one
+            pacer.ends = began + TURN_SECONDS
         try:
             outcome = stack.switch(*work) if error is None else stack.throw(error)
         finally:
@@ -181,12 +182,15 @@ class ClockPacer(turns.Pacer):
 
     def tried(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.tried`."""
-        before, self._declines = self._declines, True
+        before, ends, is_paced = self._declines, self.ends, self.running is not None
+        self._declines = not is_paced  # paced work breathes instead, and the others must not be declined meanwhile
         self.ends = perf_counter() + TURN_SECONDS
         try:
             return function(*args)
         finally:
             self._declines = before
+            if is_paced:
+                self.ends = ends
 
     def begun(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.begun`."""
