@@ -12,6 +12,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.sql.session.scripts import statements
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.registry import format_type, output_function
 
@@ -43,6 +44,13 @@ async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[
     """The rows of a statement, as Python values."""
     rows, _ = await session.execute(sql, params)
     return [tuple(row) for row in rows]
+
+
+async def run_script(session: Session, text: str) -> None:
+    """Run the statements of a text as a simple query does."""
+    async for prepared in statements(session, text):
+        await session.fetch_all(await session.run(prepared, ()))
+    await session.finish_implicit()
 
 
 async def failure(session: Session, sql: str) -> DatabaseError:

@@ -18,7 +18,7 @@ from shardforge.sql.session import channels
 from shardforge.sql.session.channels import Notification
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import failure, run, run_script, running_node, session_of
 from tests.peers import until
 
 Told = tuple[int, str, str]
@@ -73,6 +73,21 @@ async def test_an_idle_client_is_told_at_once_and_in_commit_order(loop: str) -> 
         assert node.instance is not None
         await until(lambda: not node.instance.sessions)  # type: ignore[union-attr]
         assert not node.instance.channels._listeners
+
+
+async def test_listeners_share_a_transaction_s_notifications_and_each_gets_its_own_channels() -> None:
+    async with running_node() as node:
+        sender, *listeners = [session_of(node) for _ in range(4)]
+        heard = [Heard(listener) for listener in listeners]
+        for listener, names in zip(listeners, ("a", "ab", "abc"), strict=True):
+            for name in names:
+                await run(listener, f"LISTEN {name}")
+        await run_script(sender, "NOTIFY a, '1'; NOTIFY b, '2'; NOTIFY c, '3'; NOTIFY a, '4'; NOTIFY b, '2'; NOTIFY d")
+        await run_script(sender, "BEGIN; NOTIFY b, '5'; SAVEPOINT s; NOTIFY a, '6'; ROLLBACK TO s; COMMIT")
+        assert [one.payload for one in listeners[2].channels.take(1)] == ["1"]
+        await run(listeners[2], "UNLISTEN b")
+        assert [one.take() for one in heard] == [["1", "4"], ["1", "2", "4", "5"], ["3", "4"]]
+        assert [(len(one.channels.inbox), one.channels.inbox_bytes) for one in listeners] == [(0, 0)] * 3
 
 
 async def test_a_client_that_goes_is_forgotten() -> None:

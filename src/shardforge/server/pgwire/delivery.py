@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
     from shardforge.sql.session.session import Session
 
+WRITES_AT_ONCE: Final = 8
+"""So many go before a ReadyForQuery: some thousand notifications, in ten milliseconds."""
 LAST_WORD_SECONDS: Final = 10.0
 """How long a client has to read why its connection ends, when it has not read what came before."""
 
@@ -36,14 +38,18 @@ class Delivery:
         """Tell an idle client; another one is told before it is told that it is idle. Notices do not wait for that."""
         self._due = False
         if self._session.state == "idle":
-            self.send()
+            self.send(1)
         elif self._session.notices:
             self._output.speak()
 
-    def send(self) -> None:
-        """Write what there is, until the client is slow to read: what is left stays in the inbox."""
+    def send(self, writes: int = WRITES_AT_ONCE) -> None:
+        """Write what there is, until the client is slow to read or the others are due: the rest stays in the inbox."""
         output, channels = self._output, self._session.channels
         while channels.inbox and output.writable:
+            if not writes:
+                self.wake()
+                return
+            writes -= 1
             for notification in channels.take(WRITE_BYTES):
                 output.add_text(backend.notification_response(*notification))
             output.flush()

@@ -10,8 +10,8 @@ Source: PostgreSQL 15, NOTIFY, LISTEN; src/backend/commands/async.c.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from shardforge.errors import QueryError, TransactionError, unsupported
@@ -46,6 +46,45 @@ class Notification(NamedTuple):
         return len(self.channel) + len(self.payload) + _OVERHEAD_BYTES
 
 
+class Sent:
+    """The notifications of one transaction, in order. Each is sent once."""
+
+    def __init__(self) -> None:
+        self.notifications: dict[Notification, None] = {}
+        self.bytes = 0
+        self.bytes_of: defaultdict[str, int] = defaultdict(int)
+        """By channel."""
+
+    def add(self, notification: Notification) -> None:
+        """Raises: 54000 for more than a transaction may send."""
+        if notification in self.notifications:
+            return
+        if self.bytes + notification.size > SENT_BYTES_MAX:
+            raise QueryError("too many notifications in the NOTIFY queue", "54000")
+        self.notifications[notification] = None
+        self._count(notification.channel, notification.size)
+
+    def cut(self, count: int) -> None:
+        """Keep the first so many."""
+        while len(self.notifications) > count:
+            last, _ = self.notifications.popitem()
+            self._count(last.channel, -last.size)
+
+    def _count(self, channel: str, size: int) -> None:
+        self.bytes += size
+        self.bytes_of[channel] += size
+        if not self.bytes_of[channel]:
+            del self.bytes_of[channel]
+
+
+class _Unread(NamedTuple):
+    """What a listener is still to be told of one transaction. All listeners share the notifications."""
+
+    rest: Iterator[Notification]
+    bytes_of: dict[str, int]
+    """By channel, for those that it listens to; never empty."""
+
+
 class Receiver(Protocol):
     """A session's connection, as far as notifications and notices go."""
 
@@ -75,11 +114,14 @@ class Channels:
         if not listeners:
             del self._listeners[database, channel]
 
-    def publish(self, database: str, notifications: Iterable[Notification]) -> None:
+    def publish(self, database: str, sent: Sent) -> None:
         """Put the notifications of a committed transaction into their listeners' inboxes."""
-        for notification in notifications:
-            for listener in list(self._listeners.get((database, notification.channel), ())):
-                listener.receive(notification)
+        told: defaultdict[SessionChannels, dict[str, int]] = defaultdict(dict)
+        for channel, size in sent.bytes_of.items():
+            for listener in self._listeners.get((database, channel), ()):
+                told[listener][channel] = size
+        for listener, bytes_of in told.items():
+            listener.receive(_Unread(iter(sent.notifications), bytes_of))
 
     def usage(self) -> float:
         """How full the fullest inbox is, from 0 to 1."""
@@ -95,15 +137,13 @@ class SessionChannels:
         self.receiver: Receiver | None = None
         """Set by a connection that can be told something between statements."""
         self.listening: dict[str, None] = {}
-        self.inbox: deque[Notification] = deque()
+        self.inbox: deque[_Unread] = deque()
         self.inbox_bytes = 0
         self.changed = False
         """Whether the transaction has something to send or to change at its end."""
         self._changes: list[tuple[str, bool]] = []
         """(channel, listen or not), "" for all: to be carried out at commit."""
-        self._sent: dict[tuple[str, str], int] = {}
-        """(channel, payload) and size, in order: each is sent once."""
-        self._sent_bytes = 0
+        self._sent = Sent()
 
     @property
     def wanted(self) -> bool:
@@ -152,24 +192,17 @@ class SessionChannels:
         if len(payload[: PAYLOAD_BYTES_MAX + 1].encode()) > PAYLOAD_BYTES_MAX:
             raise QueryError("payload string too long", "22023")
         self._begin("NOTIFY")
-        if (channel, payload) in self._sent:
-            return
-        size = Notification(0, channel, payload).size
-        if self._sent_bytes + size > SENT_BYTES_MAX:
-            raise QueryError("too many notifications in the NOTIFY queue", "54000")
-        self._sent[channel, payload] = size
-        self._sent_bytes += size
+        self._sent.add(Notification(self._session.process_id, channel, payload))
 
     def mark(self) -> tuple[int, int]:
         """Where a savepoint is."""
-        return len(self._changes), len(self._sent)
+        return len(self._changes), len(self._sent.notifications)
 
     def rollback_to(self, mark: tuple[int, int]) -> None:
         """Forget what came after a savepoint."""
         changes, sent = mark
         del self._changes[changes:]
-        while len(self._sent) > sent:
-            self._sent_bytes -= self._sent.popitem()[1]
+        self._sent.cut(sent)
 
     def leave_behind(self) -> Callable[[], None]:
         """Take what the transaction sends, whose commit is not decided yet; to be called when it is committed."""
@@ -177,10 +210,8 @@ class SessionChannels:
         channels, database = session.instance.channels, session.database
         return lambda: channels.publish(database, sent)
 
-    def _take(self) -> list[Notification]:
-        process_id = self._session.process_id
-        sent = [Notification(process_id, channel, payload) for channel, payload in self._sent]
-        self._sent, self._sent_bytes = {}, 0
+    def _take(self) -> Sent:
+        sent, self._sent = self._sent, Sent()
         return sent
 
     def transaction_ended(self, *, committed: bool) -> None:
@@ -203,15 +234,16 @@ class SessionChannels:
             if name in self.listening:
                 del self.listening[name]
                 channels.remove(self, database, name)
-        self._put_back([one for one in self.take() if one.channel in self.listening])
+                self.inbox_bytes -= sum(unread.bytes_of.pop(name, 0) for unread in self.inbox)
+        self.inbox = deque(unread for unread in self.inbox if unread.bytes_of)
 
     # ---- the inbox -------------------------------------------------------------------------------
 
-    def receive(self, notification: Notification) -> None:
+    def receive(self, unread: _Unread) -> None:
         """Something is to be told; a session that has too much of that is ended."""
         assert self.receiver is not None, "who listens has a connection"
-        self.inbox.append(notification)
-        self.inbox_bytes += notification.size
+        self.inbox.append(unread)
+        self.inbox_bytes += sum(unread.bytes_of.values())
         if self.inbox_bytes <= INBOX_BYTES_MAX:
             self.receiver.wake()
             return
@@ -230,14 +262,17 @@ class SessionChannels:
         taken: list[Notification] = []
         size = 0
         while self.inbox and size < bytes_max:
-            taken.append(self.inbox.popleft())
-            size += taken[-1].size
+            rest, bytes_of = self.inbox[0]
+            found = next(one for one in rest if one.channel in bytes_of)
+            taken.append(found)
+            size += found.size
+            bytes_of[found.channel] -= found.size
+            if not bytes_of[found.channel]:
+                del bytes_of[found.channel]
+            if not bytes_of:
+                self.inbox.popleft()
         self.inbox_bytes -= size
         return taken
-
-    def _put_back(self, notifications: Sequence[Notification]) -> None:
-        self.inbox.extend(notifications)
-        self.inbox_bytes += sum(one.size for one in notifications)
 
     def close(self) -> None:
         """The session ends: it listens to nothing, and is told nothing."""
