@@ -26,6 +26,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.turns import breathe
 
 VALUE: Final = 1
 """The column that stands for VALUE while a rule is bound."""
@@ -48,6 +49,7 @@ def over_value(condition: Expression) -> Expression:
 
 def has_domains(catalog: CatalogSnapshot | None, oid: int) -> bool:
     """Whether a composite type, or the array over one, has a field of a domain at any depth."""
+    breathe()
     row = catalog.row_type(oid & ~1) if catalog is not None and oid in COMPOSITE_OIDS else None
     return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in row.columns)
 
@@ -68,6 +70,7 @@ def storable(shared: Shared, value: Expression, domain: int) -> Expression:
 
 
 def _field_checks(shared: Shared, value: Expression) -> Expression:
+    breathe()
     if value.type % 2:
         return ArrayCast(value, _field_checks(shared, Placeholder(value.type - 1)), value.type)
     row = shared.catalog.row_type(value.type)

@@ -8,6 +8,7 @@ Source: PostgreSQL 15, src/backend/commands/typecmds.c, src/backend/catalog/pg_e
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from shardforge.sql.ddl.names import checked_name, strings
 from shardforge.sql.ddl.user_types import altered_type, creation_place, refuse_viewed, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
 from shardforge.storedtypes import ENUM_OIDS
+from shardforge.turns import each
 
 LABEL_BYTES_MAX = 63
 
@@ -29,7 +31,7 @@ async def create_enum(ddl: Ddl, node: Node) -> str:
     name = checked_name(name)
     oid = ENUM_OIDS.start + 2 * await ddl.new_oid()
     labels: list[EnumLabel] = []
-    for text in strings(node.get("vals", [])):
+    for text in each(strings(node.get("vals", []))):
         _check_label(text)
         labels.append(EnumLabel(await ddl.new_oid(), text, float(len(labels) + 1)))
     _check_distinct(oid, labels)
@@ -47,9 +49,8 @@ def _check_label(text: str) -> None:
 
 
 def _check_distinct(oid: int, labels: Sequence[EnumLabel]) -> None:
-    names = [label.name for label in labels]
-    for position, name in enumerate(names):
-        if name in names[:position]:
+    for name, count in Counter([label.name for label in labels]).items():
+        if count > 1:
             raise QueryError(
                 'duplicate key value violates unique constraint "pg_enum_typid_label_index"',
                 "23505",

@@ -21,6 +21,7 @@ from shardforge.sql.types.registry import (
     type_named,
     typmod_in,
 )
+from shardforge.turns import breathe
 
 SERIALS: Final = {
     "serial": 23,
@@ -56,6 +57,7 @@ def column_type(ddl: Ddl, node: Node, column: str) -> WrittenType:
 
 def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
     """0A000 unless a table can have values of the type."""
+    breathe()
     found = type_by_oid(oid)
     row = ddl.catalog.row_type(found.element or oid)
     if not supported(oid):

@@ -20,6 +20,7 @@ from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
+from shardforge.turns import breathe
 
 T = TypeVar("T")
 
@@ -173,5 +174,6 @@ class CteScan(Operator):
                         yield [tuple(pick(row)) for row in batch]
                 return
         for batch in await rows_of(run, self._name):
+            breathe()
             if batch:
                 yield [tuple(pick(row)) for row in batch]

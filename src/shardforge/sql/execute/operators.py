@@ -27,7 +27,7 @@ from shardforge.sql.execute.rows import (
     project_function,
     row_function,
 )
-from shardforge.turns import parts
+from shardforge.turns import breathe, parts
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.firstlock import FirstLock
@@ -226,6 +226,7 @@ class Materialize(Operator):
         kept: list[list[Row]] | None = run.memo.get(self)
         if kept is not None:
             for batch in kept:
+                breathe()
                 yield batch
             return
         kept = []
@@ -254,6 +255,7 @@ class Append(Operator):
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         for operator in self._sources:
+            breathe()
             async with aclosing(operator.batches(run, goal)) as source:
                 async for batch in source:
                     yield batch

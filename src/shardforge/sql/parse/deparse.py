@@ -14,6 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.parse.brackets import with_brackets
 from shardforge.sql.parse.libpg_query import SyntaxFailure, deparse_protobuf
 from shardforge.sql.parse.statements import Node
+from shardforge.turns import on_thread
 
 _INTEGERS: Final = range(1, 5)
 """Descriptors' cpp_type of integers, which may come as text."""
@@ -21,7 +22,7 @@ _INTEGERS: Final = range(1, 5)
 
 @cache
 def _messages() -> Any:
-    return import_module("postgast.pg_query_pb2")
+    return on_thread(import_module, "postgast.pg_query_pb2")
 
 
 @cache

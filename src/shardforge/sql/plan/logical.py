@@ -8,6 +8,7 @@ from typing import Any
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.turns import breathe
 
 Relation = Any
 """A `tree.Relation` or an `Apply`."""
@@ -59,6 +60,7 @@ def _all_ids(statement: Any) -> set[ColumnId]:
 
 def columns_of(relation: Relation) -> tuple[ColumnId, ...]:
     """The columns that a relation yields, in the order of its rows."""
+    breathe()
     if isinstance(relation, Apply):
         return (*columns_of(relation.input), relation.column)
     if isinstance(relation, Given):

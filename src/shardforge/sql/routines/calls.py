@@ -46,14 +46,14 @@ from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Record
-from shardforge.turns import each
+from shardforge.turns import breathe, each
 
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""
 CONTEXT_MAX: Final = 10_000
 """Characters of an error's context."""
 STEPS_BEFORE_PAUSE: Final = 1_000
-"""Statements of bodies that run before other sessions do: about two milliseconds."""
+"""Statements of bodies that run before other sessions do, in programs without a clock for that."""
 BODIES_MAX: Final = 500
 MakeCursor = Callable[[str, tuple[OutputColumn, ...], list[Any], bool], Any]
 
@@ -68,6 +68,7 @@ class Pace:
 
     def step(self) -> bool:
         """Count a statement; whether it is time to `rest`."""
+        breathe()  # by the clock, where there is one: a statement may take a millisecond as well as a microsecond
         self._steps += 1
         return self._steps >= STEPS_BEFORE_PAUSE
 
@@ -253,6 +254,8 @@ class Routines:
         found = Rows((), [], 0)
         for number, statement in enumerate(body.statements, 1):
             frame.line = number
+            if self.pace.step():
+                await self.pace.rest()
             last = number == len(body.statements)
             found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
         if body.result == oids.VOID:

@@ -14,6 +14,7 @@ from shardforge.sql.routines.reader import Reader, TypeOf
 from shardforge.sql.routines.syntax import Body, Dynamic, Fragment, Into, Statement, Target
 from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.types import oids
+from shardforge.turns import breathe
 
 _LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")
 _OPTIONS: Final = ("message", "detail", "hint", "errcode", "column", "constraint", "datatype", "table", "schema")
@@ -145,6 +146,7 @@ class Parser(Reader):
         return body
 
     def _statement(self) -> Statement:
+        breathe()
         line = self.line
         label = self._label()
         token = self.token

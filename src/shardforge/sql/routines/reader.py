@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.parse import parse
@@ -16,6 +17,7 @@ from shardforge.sql.routines.scanner import Token, scan
 from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
+from shardforge.turns import breathe
 
 TypeOf: TypeAlias = Callable[[str, Names], WrittenType]
 """The meaning of a type as a declaration writes it, `%TYPE` and `%ROWTYPE` included."""
@@ -47,8 +49,10 @@ class Reader:
         self.fragments: list[Fragment] = []
         """All SQL that was met, for whoever wants to check it."""
         self._type_of = type_of
-        self._tokens = scan(text)
+        self._tokens = Pile(scan(text))
         self.at = 0
+        self._line = 0, 1
+        """The last place whose line was asked for, and that line: counting goes on from there."""
 
     @property
     def token(self) -> Token:
@@ -63,7 +67,10 @@ class Reader:
     @property
     def line(self) -> int:
         """The line of the next token, from 1."""
-        return self.text.count("\n", 0, self.token.start) + 1
+        start = self.token.start
+        known, line = self._line if self._line[0] <= start else (0, 1)
+        self._line = start, line + self.text.count("\n", known, start)
+        return self._line[1]
 
     # ---- tokens ----------------------------------------------------------------------------------
 
@@ -156,6 +163,7 @@ class Reader:
         line, start = self.line, self.token.start
         depth = 0
         while True:
+            breathe()
             token = self.token
             if token.kind == "end" or (token.is_sign(";") and ";" not in ends):
                 raise self.unexpected()

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from shardforge.sql.session import temporary
+from shardforge.sql.session.prepared import release_all
 from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
@@ -13,10 +14,11 @@ if TYPE_CHECKING:
 
 
 async def leave(session: Session) -> None:
-    """Give up advisory locks, channels and temporary tables. Each goes also if one before it fails."""
+    """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
     with ExitStack() as leaving:
         leaving.callback(temporary.leave, session)
         leaving.callback(session.instance.remove, session)
         leaving.callback(session.advisory.close)
         leaving.callback(session.channels.close)
+        leaving.callback(release_all, session.prepared)
         await in_turns(session.advisory.release_all)

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
@@ -14,10 +14,13 @@ from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.table_use import TableUse
+from shardforge.turns import Burial, bury
 
 if TYPE_CHECKING:
     from shardforge.sql.session.rules import Step
-from shardforge.turns import Burial
+
+PLAN_WEIGHT: Final = 100
+"""The end of a short statement's plan takes as long as that of so many rows."""
 
 
 @dataclass(slots=True)
@@ -77,3 +80,9 @@ class Prepared:
     def parsed(self) -> Statement:
         """The statement with its whole tree, which one with lifted constants does not keep."""
         return self.statement if self.constants is None else parse(self.text)[0]
+
+
+def release_all(statements: dict[str, Prepared]) -> None:
+    """Forget named statements. Many are freed little by little."""
+    bury(list(statements.values()), PLAN_WEIGHT)
+    statements.clear()

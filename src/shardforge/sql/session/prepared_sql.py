@@ -12,7 +12,7 @@ from shardforge.sql.bind.current_of import with_keys
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.session.cursors import Cursor, RowSource, once, reads_on
 from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.prepared import Prepared, release_all
 from shardforge.sql.session.table_use import prepare_locked
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ async def deallocate(session: Session, node: Node, prepared: Prepared, params: S
 
 def deallocate_all(session: Session) -> None:
     """Forget all prepared statements."""
-    session.prepared.clear()
+    release_all(session.prepared)
     if session.client_node is not None:
         session.client_node.forget(None)
 

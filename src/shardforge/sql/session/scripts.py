@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.parse import parse
+from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session import utility
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.shared_plans import prepare_shared
+from shardforge.turns import breathe, bury
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
+
+TREE_WEIGHT: Final = 20
+"""The end of a short statement's tree takes as long as that of so many rows."""
+
+
+class _Script(list[Statement]):
+    """The statements of a text. However it ends, many are freed little by little."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        bury(self, TREE_WEIGHT)
 
 
 async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
@@ -21,10 +34,11 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
     if single is not None:
         yield single
         return
-    parsed = parse(text, with_literal_rows=True)
+    parsed = _Script(parse(text, with_literal_rows=True))
     if parsed:
         utility.check_failed_block(session, parsed[0].node)
     for statement in parsed:
+        breathe()
         try:
             known = session.cached(statement.text) if len(parsed) > 1 else None
             own = text if len(parsed) == 1 else statement.text

@@ -34,6 +34,8 @@ class Settings:
         self._reset = dict(self._session)
         self._current = dict(self._session)
         self._undo: list[tuple[str, str | None, str | None]] = []
+        self._noted: set[str] = set()
+        """The names that `_undo` has behind the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
         """Gives the session's CatalogFunctions."""
         self.transaction_us: int | None = None
@@ -244,7 +246,9 @@ class Settings:
         self._defaults_version = self.version
 
     def _put(self, name: str, value: str, *, local: bool) -> None:
-        self._undo.append((name, self._session.get(name), self._current.get(name)))
+        if name not in self._noted:  # a trigger may set it for each of a million rows
+            self._noted.add(name)
+            self._undo.append((name, self._session.get(name), self._current.get(name)))
         self._current[name] = value
         if not local:
             self._session[name] = value
@@ -253,10 +257,12 @@ class Settings:
 
     def mark(self) -> int:
         """A point to roll back to: a savepoint's, or the transaction's start (0)."""
+        self._noted.clear()
         return len(self._undo)
 
     def rollback_to(self, mark: int) -> None:
         """Undo every SET since `mark`."""
+        self._noted.clear()
         while len(self._undo) > mark:
             name, session, current = self._undo.pop()
             _restore(self._session, name, session)
@@ -277,6 +283,7 @@ class Settings:
                 _restore(self._current, name, session)
                 self.changed.add(name)
         self._undo.clear()
+        self._noted.clear()
         self._refresh()
 
 

@@ -1,0 +1,53 @@
+"""Work that is long by its many small steps, and not by the rows of a table, gives others their turns too."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardforge import turns
+from tests.breaths import Counting
+from tests.inprocess import run, run_script, running_node, session_of
+
+pytestmark = pytest.mark.interpreted
+
+STEPS = 256
+TWICE = "CREATE FUNCTION f(i int) RETURNS int LANGUAGE sql AS 'SELECT CASE i WHEN 0 THEN 1 ELSE f(i-1) + f(i-1) END'"
+DOUBLED = "".join(f", c{n + 1} AS (SELECT * FROM c{n} UNION ALL SELECT * FROM c{n})" for n in range(8))
+
+CASES = {
+    "a function in SQL that calls itself": "SELECT f(8)",
+    "WITH queries that double each other": f"WITH c0 AS (SELECT 1){DOUBLED} SELECT count(*) FROM c8",
+    "a loop in PL/pgSQL": f"DO $$DECLARE n int; BEGIN FOR i IN 1..{STEPS} LOOP n := i; END LOOP; END$$",
+    "a long body": "DO $$BEGIN IF false THEN " + "RETURN;" * STEPS + "END IF; END$$",
+    "a script": "BEGIN;" + "SAVEPOINT a;" * STEPS,
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+async def test_each_step_may_end_a_turn(name):
+    async with running_node() as node:
+        session, counting = session_of(node), Counting()
+        await run(session, TWICE)
+        await run_script(session, CASES[name])  # binding breathes too: the second run has the plan
+        turns.use(counting)
+        try:
+            await run_script(session, CASES[name])
+        finally:
+            turns.use(turns.Pacer())
+        assert counting.breaths >= STEPS
+
+
+async def test_a_parameter_that_is_set_again_and_again_is_undone_in_one_step():
+    async with running_node() as node:
+        session = session_of(node)
+        often = f"SELECT set_config('app.n', g::text, false) FROM generate_series(1, {STEPS}) g"
+        await run_script(
+            session, f"SET app.n = 'before'; COMMIT; BEGIN; {often}; SAVEPOINT a; SET app.n = 'x'; {often} LIMIT 7"
+        )
+        assert session.settings.mark() < 10
+        await run(session, "ROLLBACK TO a")
+        assert await run(session, "SHOW app.n") == [(str(STEPS),)]
+        await run_script(session, "SET app.n = 'y'; ROLLBACK TO a")
+        assert await run(session, "SHOW app.n") == [(str(STEPS),)]
+        await run(session, "ROLLBACK")
+        assert await run(session, "SHOW app.n") == [("before",)]
