@@ -26,13 +26,13 @@ from typing import Any
 
 import psycopg
 
-from bench import pauses_rows, pauses_statements, pauses_values
+from bench import pauses_rows, pauses_statements, pauses_steps, pauses_values
 from bench.clusters import three_shardforge
 from bench.pauses_statements import Long
 from bench.servers import Running, start_shardforge
 
-SETUP = pauses_statements.SETUP | pauses_values.SETUP | pauses_rows.SETUP
-STATEMENTS = pauses_statements.STATEMENTS + pauses_values.STATEMENTS + pauses_rows.STATEMENTS
+SETUP = pauses_statements.SETUP | pauses_values.SETUP | pauses_rows.SETUP | pauses_steps.SETUP
+STATEMENTS = pauses_statements.STATEMENTS + pauses_values.STATEMENTS + pauses_rows.STATEMENTS + pauses_steps.STATEMENTS
 
 TURNS_SHOWN = 4
 TRIES = 5

@@ -2,7 +2,7 @@
 
 A paced coroutine is stepped on a stack of its own (a greenlet). Work amid a step that breathes switches back to the
 event loop from where it is, and is switched to again when the others have had their turns. There is no other place at
-which it stops, so what does not call `breathe` is never interrupted.
+which it stops, so what does not call `breathe` is not interrupted, unless the `alarm` calls that for it.
 """
 
 from __future__ import annotations
@@ -93,6 +93,8 @@ class _Paced(Coroutine[Any, Any, Any]):
         began = perf_counter() - self._used
         if outer is None:  # else it shares the turn, or a loop over short paced pieces would never end one
             pacer.ends = began + TURN_SECONDS
+            if pacer.watch is not None:
+                pacer.watch()
         try:
             outcome = stack.switch(*work) if error is None else stack.throw(error)
         finally:
@@ -125,6 +127,8 @@ class ClockPacer(turns.Pacer):
         self.running: Stack | None = None
         self.ends = 0.0
         """When the turn of what runs is over."""
+        self.watch: Callable[[], None] | None = None
+        """To be called when the next turn begins (`alarm`)."""
         self._declines = False
         self._loop_thread = get_ident()
         """The event loop's. What other threads do takes no turn."""

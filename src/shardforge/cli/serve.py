@@ -13,6 +13,7 @@ import typer
 import uvloop
 
 from shardforge import turns
+from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
@@ -42,10 +43,11 @@ def serve(
     files = allow_many_files()
     if config.sql.max_connections > files // 2:
         log.warning("sql.max_connections = %d is much for %d open files (ulimit -n)", config.sql.max_connections, files)
-    turns.use(ClockPacer())
+    pacer = ClockPacer()
+    turns.use(pacer)
     # A thread asks for the interpreter only after it has waited so long at a stretch, and each turn ends its wait.
     sys.setswitchinterval(TURN_SECONDS / 2)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with Alarm(pacer), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(lambda: Node(config, seeds=seeds, sockets=sockets, machine=machine), machine, ready))
 
 

@@ -13,8 +13,8 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.sql.parse.brackets import with_brackets
 from shardforge.sql.parse.libpg_query import SyntaxFailure, deparse_protobuf
-from shardforge.sql.parse.statements import Node
-from shardforge.turns import on_thread
+from shardforge.sql.parse.statements import LONG_TEXT, Node
+from shardforge.turns import breathe, on_thread
 
 _INTEGERS: Final = range(1, 5)
 """Descriptors' cpp_type of integers, which may come as text."""
@@ -33,6 +33,7 @@ def _fields(message: Any) -> dict[str, Any]:
 
 def _fill(message: Any, node: Node) -> None:
     """As protobuf's json_format.ParseDict, which looks at all 250 fields of a Node for each of them."""
+    breathe()
     fields = _fields(message.DESCRIPTOR)
     for name, value in node.items():
         if value is None:
@@ -62,7 +63,8 @@ def deparse_statement(node: Node) -> str:
     """The SQL text of a statement node, such as `{"SelectStmt": ...}`."""
     tree = _messages().ParseResult()
     _fill(tree, {"stmts": [{"stmt": with_brackets(node)}]})
-    result = deparse_protobuf(tree.SerializeToString())
+    data = tree.SerializeToString()
+    result = on_thread(deparse_protobuf, data) if len(data) > LONG_TEXT else deparse_protobuf(data)
     if isinstance(result, SyntaxFailure):
         raise QueryError(result.message, "XX000")
     return result

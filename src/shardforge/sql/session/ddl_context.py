@@ -12,6 +12,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.settings import Settings
+from shardforge.turns import ROWS
 from shardforge.txn.coordinator import Transaction
 
 if TYPE_CHECKING:
@@ -137,6 +138,8 @@ class SessionDdl:
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
         """Tell the client."""
         self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
+        if len(self.session.notices) > ROWS:  # thousands at the statement's end would take a long turn
+            self.session.channels.speak()
 
 
 def begin_ddl(session: Session) -> SessionDdl:

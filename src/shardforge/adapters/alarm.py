@@ -1,0 +1,101 @@
+"""An alarm that ends the turn of work which has not breathed for long (decision 32).
+
+Whoever reads a statement, binds or plans it, or carries out DDL, goes over lists that are as long as the client likes,
+in more places than anybody can find. So a timer looks at paced work now and then, and lets it breathe where it is.
+It does so only in modules that share nothing half changed, and only at the start of a function or the end of a loop:
+anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
+"""
+
+from __future__ import annotations
+
+import signal
+from dis import opname
+from functools import partial
+from math import inf
+from time import perf_counter, thread_time
+from types import FrameType
+from typing import Final
+
+from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
+
+LOOK_SECONDS: Final = 0.008
+"""Between two looks at work that is in time."""
+RETRY_SECONDS: Final = 0.0001
+"""Between two looks at work that is late."""
+GRACE_SECONDS: Final = 0.002
+"""Processor time that late work still gets. A process that had to wait for a core is late too, and will breathe."""
+
+_MODULES: Final = tuple(
+    f"shardforge.sql.{name}"
+    for name in (
+        "bind",
+        "ddl",  # what it shares, it has locked before
+        "execute.compiler",
+        "execute.expressions",
+        "parse",
+        "plan",
+        "routines.compilation",
+        "routines.parser",
+        "routines.reader",
+        "routines.variables",
+        "session.explain",
+        "session.same_meaning",
+        "stored",
+    )
+)
+"""Beginnings of the names of modules that work on their statement and on a snapshot of the catalog."""
+_WITH_SHARDS: Final = ("shardforge.sql.ddl.bulk", "shardforge.sql.ddl.files")
+"""These rely on the map of shards staying as it is until they wait."""
+
+
+def may_stop(frame: FrameType) -> bool:
+    """Whether others may run, or a cancellation may be raised, where the frame is."""
+    module, step = frame.f_globals.get("__name__", ""), opname[frame.f_code.co_code[frame.f_lasti]]
+    if not module.startswith(_MODULES) or module in _WITH_SHARDS or (step != "RESUME" and "JUMP_BACKWARD" not in step):
+        return False
+    below: FrameType | None = frame
+    while below is not None:
+        if below.f_code.co_name in ("<module>", "__del__"):  # an import holds a lock, and an end may be amid anything
+            return False
+        below = below.f_back
+    return True
+
+
+class Alarm:
+    """Watches the work of a pacer on the main thread, within `with`. It has the process's SIGALRM meanwhile."""
+
+    def __init__(self, pacer: ClockPacer) -> None:
+        self._pacer = pacer
+        self._late_turn = 0.0
+        """When the turn was to end that was last found to be late."""
+        self._late_since = 0.0
+        """The thread's processor time then."""
+
+    def __enter__(self) -> None:
+        signal.signal(signal.SIGALRM, self._ring)
+        signal.siginterrupt(signal.SIGALRM, False)  # libraries do not expect their system calls to be interrupted
+        self._pacer.watch = self._set
+
+    def __exit__(self, *_: object) -> None:
+        self._pacer.watch = None
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, signal.SIG_IGN)  # by default, one that is on its way would end the process
+
+    def _set(self, seconds: float = LOOK_SECONDS) -> None:
+        self._pacer.watch = None
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+
+    def _ring(self, _number: int, frame: FrameType | None) -> None:
+        pacer = self._pacer
+        if pacer.running is None and pacer.ends != inf:  # else it is amid `unbroken`
+            pacer.watch = self._set  # a node without paced work is not woken
+        elif perf_counter() < pacer.ends:
+            self._set()
+        elif self._late_turn != pacer.ends:
+            self._late_turn, self._late_since = pacer.ends, thread_time()
+            self._set(GRACE_SECONDS)
+        elif thread_time() - self._late_since < GRACE_SECONDS or frame is None or not may_stop(frame):
+            self._set(RETRY_SECONDS)
+        else:
+            pacer.watch = partial(self._set, TURN_SECONDS)  # its next turn will not end by itself either
+            pacer.breathe()

@@ -1,0 +1,95 @@
+"""Work that never breathes is stopped by the alarm, in the modules and at the places where that does no harm."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from collections.abc import Iterator
+from time import thread_time
+
+import pytest
+
+from shardforge import turns
+from shardforge.adapters import alarm, pacing
+from tests.inprocess import run, running_node, session_of
+
+SOURCE = """
+def endless(over):
+    while not over():
+        pass
+
+def calling(function):
+    return function()
+"""
+LONG_SECONDS = 10 * (alarm.LOOK_SECONDS + alarm.GRACE_SECONDS)
+
+
+def module(name):
+    names = {"__name__": f"shardforge.{name}"}
+    exec(SOURCE, names)
+    return names
+
+
+@pytest.fixture(autouse=True)
+def watched() -> Iterator[None]:
+    pacer, before = pacing.ClockPacer(), signal.getsignal(signal.SIGALRM)
+    turns.use(pacer)
+    with alarm.Alarm(pacer):
+        yield
+    turns.use(turns.Pacer())
+    signal.signal(signal.SIGALRM, before)
+
+
+async def test_others_run_beside_a_loop_of_the_planner():
+    others = []
+    working = asyncio.ensure_future(turns.in_turns(module("sql.plan.x")["endless"], lambda: len(others) > 50))
+    while not working.done():
+        others.append(await asyncio.sleep(0))
+    working.result()
+
+
+async def test_such_a_loop_can_be_cancelled():
+    working = asyncio.ensure_future(turns.in_turns(module("sql.ddl.x")["endless"], bool))
+    await asyncio.sleep(0)
+    working.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await working
+
+
+@pytest.mark.parametrize(
+    ("name", "way"),
+    [("txn.locks", "plain"), ("sql.ddl.files", "plain"), ("sql.plan.x", "unbroken"), ("sql.plan.x", "import")],
+)
+async def test_nobody_runs_amid_what_relies_on_that(name, way):
+    until, endless = thread_time() + LONG_SECONDS, module(name)["endless"]
+
+    def work():
+        endless(lambda: thread_time() > until)
+
+    ways = {"plain": work, "unbroken": lambda: turns.unbroken(work), "import": lambda: exec("work()", {"work": work})}
+    working = asyncio.ensure_future(turns.in_turns(ways[way]))
+    await asyncio.sleep(0)
+    assert working.done()
+
+
+def test_work_does_not_stop_amid_a_call_that_may_be_of_compiled_code():
+    assert not module("sql.bind.x")["calling"](lambda: alarm.may_stop(sys._getframe(1)))
+
+
+async def test_a_statement_that_is_stopped_at_every_place_has_its_result(monkeypatch):
+    monkeypatch.setattr(alarm, "GRACE_SECONDS", alarm.RETRY_SECONDS)
+    monkeypatch.setattr(alarm.Alarm._set, "__defaults__", (alarm.RETRY_SECONDS,))
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 0.0)
+    columns = ", ".join(f"c{n} int DEFAULT {n} CHECK (c{n} >= 0)" for n in range(30))
+    total = " + ".join(f"c{n}" for n in range(30))
+
+    async def work(session, name):
+        await run(session, f"CREATE TABLE {name} (id int PRIMARY KEY, {columns})")
+        await run(session, f"CREATE VIEW {name}_v AS SELECT {total} AS n FROM {name} a NATURAL JOIN {name} b")
+        await run(session, f"INSERT INTO {name} (id) VALUES (1)")
+        return await run(session, f"SELECT n FROM {name}_v")
+
+    async with running_node() as node:
+        found = await asyncio.gather(*[turns.paced(work(session_of(node), f"t{n}")) for n in range(4)])
+    assert found == [[(sum(range(30)),)]] * 4
