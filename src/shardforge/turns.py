@@ -106,7 +106,7 @@ async def _called(function: Callable[..., T], args: tuple[Any, ...]) -> T:
 
 
 def tried(function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)`, outside of `paced`. Raises: DeclinedError when it takes long."""
+    """`function(*args)`, amid which nobody else runs. Raises: DeclinedError when it takes long."""
     return _pacer.tried(function, *args)
 
 

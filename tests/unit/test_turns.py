@@ -112,12 +112,34 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
     assert max(later - earlier for earlier, later in pairwise(seen)) < 1.5
 
 
-async def test_others_are_not_declined_while_paced_work_breathes_in_what_it_tries() -> None:
-    working = asyncio.ensure_future(turns.in_turns(turns.tried, deep, 5))
-    while not working.done():
-        turns.takes_long()
-        await asyncio.sleep(0)
+async def test_what_paced_work_tries_is_declined_too() -> None:
+    def work() -> int:
+        with pytest.raises(turns.DeclinedError):
+            turns.tried(deep, 1)
+        return deep(5)
+
+    working = asyncio.ensure_future(turns.in_turns(work))
+    assert await counting(working) >= 5
     assert working.result() == 5
+
+
+async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
+    async with running_node() as node:
+        reader, writer = session_of(node), session_of(node)
+        await run(writer, "CREATE TABLE t (k int, id int, n int, PRIMARY KEY (k, id))")
+        await run(writer, "CREATE TABLE u (id int PRIMARY KEY, n int)")
+        await run(writer, "INSERT INTO t SELECT g / 90, g, 0 FROM generate_series(0, 2000) g")
+        await run(writer, "INSERT INTO u SELECT g, 0 FROM generate_series(0, 2000) g")
+        long = "md5(repeat('x', 30000000 + t.id % 2)) <> ''"  # it breathes between the two tables
+        query = f"SELECT t.n - u.n FROM t JOIN u ON u.id = t.id WHERE t.k = 0 AND t.id = 1 AND {long}"
+        both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
+        await run(writer, both)
+        reader.prepare(query)
+        reading = asyncio.ensure_future(turns.paced(run(reader, query)))
+        await asyncio.sleep(0)
+        await run(writer, both)
+        assert not reading.done()
+        assert await reading == [(0,)]
 
 
 async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:

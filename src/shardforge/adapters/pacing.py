@@ -128,7 +128,7 @@ class ClockPacer(turns.Pacer):
         self.ends = 0.0
         """When the turn of what runs is over."""
         self.watch: Callable[[], None] | None = None
-        """To be called when the next turn begins (`alarm`)."""
+        """To be called when paced work runs next (`alarm`)."""
         self._declines = False
         self._loop_thread = get_ident()
         """The event loop's. What other threads do takes no turn."""
@@ -186,15 +186,21 @@ class ClockPacer(turns.Pacer):
 
     def tried(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.tried`."""
-        before, ends, is_paced = self._declines, self.ends, self.running is not None
-        self._declines = not is_paced  # paced work breathes instead, and the others must not be declined meanwhile
+        before, running, ends = self._declines, self.running, self.ends
+        self._declines, self.running = True, None
         self.ends = perf_counter() + TURN_SECONDS
         try:
             return function(*args)
         finally:
             self._declines = before
-            if is_paced:
-                self.ends = ends
+            if running is not None:
+                self._back_on(running, ends)
+
+    def _back_on(self, stack: Stack | None, ends: float) -> None:
+        """Go on with a turn, in a part of which nothing was to breathe."""
+        self.running, self.ends = stack, ends
+        if stack is not None and self.watch is not None:
+            self.watch()
 
     def begun(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.begun`."""
@@ -233,12 +239,12 @@ class ClockPacer(turns.Pacer):
         """See `turns.unbroken`."""
         if get_ident() != self._loop_thread:
             return function(*args)
-        before = self.running, self.ends
+        running, ends = self.running, self.ends
         self.running, self.ends = None, inf
         try:
             return function(*args)
         finally:
-            self.running, self.ends = before
+            self._back_on(running, ends)
 
     def may_wait(self) -> bool:
         """See `turns.may_wait`."""

@@ -24,6 +24,7 @@ from shardforge.sql.execute.rows import RowsFunction, may_wait, row_function
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import sorter
 from shardforge.sql.plan import nodes
+from shardforge.turns import DeclinedError, tried
 
 ROWS_MAX: Final = 100
 SPANS_MAX: Final = 4
@@ -161,13 +162,11 @@ class FewRows:
         if (limit is not None and limit < 0) or offset < 0:
             return None
         try:
-            rows = self._scan.rows(source, (), ctx, context)
-            for join in self._joins:
-                rows = join.rows(source, rows, ctx, context)
+            rows = tried(self._joined, source, ctx, context)  # without a snapshot, nobody may commit meanwhile
         except ManyError:
             self._left_out = LEFT_OUT
             return None
-        except UnknownError:
+        except (UnknownError, DeclinedError):
             return None
         if self._calls is not None:
             states = [call.add(call.begin(ctx, None), rows, ctx) for call in self._calls]
@@ -178,6 +177,12 @@ class FewRows:
         if self._sort is not None:
             self._sort(rows, ctx)
         return rows[offset : None if limit is None else offset + limit] if offset or limit is not None else rows
+
+    def _joined(self, source: Newest, ctx: Parameters, context: ExecContext) -> list[Row]:
+        rows = self._scan.rows(source, (), ctx, context)
+        for join in self._joins:
+            rows = join.rows(source, rows, ctx, context)
+        return rows
 
 
 def few_rows(plan: nodes.Node) -> FewRows | None:
