@@ -73,6 +73,20 @@ async def test_nobody_runs_amid_what_relies_on_that(name, way):
     assert working.done()
 
 
+async def test_nobody_runs_amid_cleaning_up():
+    until = thread_time() + LONG_SECONDS
+
+    def work():
+        try:
+            raise KeyError
+        finally:
+            module("sql.execute.x")["endless"](lambda: thread_time() > until)
+
+    working = asyncio.ensure_future(turns.in_turns(work))
+    await asyncio.sleep(0)
+    assert isinstance(working.exception(), KeyError)
+
+
 def test_work_does_not_stop_amid_a_call_that_may_be_of_compiled_code():
     assert not module("sql.bind.x")["calling"](lambda: alarm.may_stop(sys._getframe(1)))
 

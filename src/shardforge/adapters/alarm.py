@@ -1,7 +1,7 @@
 """An alarm that ends the turn of work which has not breathed for long (decision 32).
 
-Whoever reads a statement, binds or plans it, or carries out DDL, goes over lists that are as long as the client likes,
-in more places than anybody can find. So a timer looks at paced work now and then, and lets it breathe where it is.
+Whoever reads a statement, binds, plans or executes it goes over lists that are as long as the client likes, in more
+places than anybody can find. So a timer looks at paced work now and then, and lets it breathe where it is.
 It does so only in modules that share nothing half changed, and only at the start of a function or the end of a loop:
 anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
 """
@@ -9,9 +9,9 @@ anywhere else the module may be amid a call of compiled code, which has no frame
 from __future__ import annotations
 
 import signal
+import sys
 from dis import opname
 from functools import partial
-from math import inf
 from time import perf_counter, thread_time
 from types import FrameType
 from typing import Final
@@ -29,9 +29,9 @@ _MODULES: Final = tuple(
     f"shardforge.sql.{name}"
     for name in (
         "bind",
+        "catalog.keyspace",
         "ddl",  # what it shares, it has locked before
-        "execute.compiler",
-        "execute.expressions",
+        "execute",  # any expression may breathe, so it relies on its locks alone
         "parse",
         "plan",
         "routines.compilation",
@@ -44,18 +44,28 @@ _MODULES: Final = tuple(
     )
 )
 """Beginnings of the names of modules that work on their statement and on a snapshot of the catalog."""
-_WITH_SHARDS: Final = ("shardforge.sql.ddl.bulk", "shardforge.sql.ddl.files")
-"""These rely on the map of shards staying as it is until they wait."""
+_EXCEPTED: Final = frozenset(
+    f"shardforge.sql.{name}"
+    for name in (
+        *("ddl.bulk", "ddl.files"),  # they rely on the map of shards staying as it is until they wait
+        *("execute.fewrows", "execute.onerow", "execute.point"),  # they read what is newest, without a snapshot
+        *("execute.spill", "execute.usage"),  # all sessions share these
+    )
+)
+_UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
+"""Functions in which nothing stops: an import holds a lock, and the others clean up."""
 
 
 def may_stop(frame: FrameType) -> bool:
     """Whether others may run, or a cancellation may be raised, where the frame is."""
     module, step = frame.f_globals.get("__name__", ""), opname[frame.f_code.co_code[frame.f_lasti]]
-    if not module.startswith(_MODULES) or module in _WITH_SHARDS or (step != "RESUME" and "JUMP_BACKWARD" not in step):
+    if not module.startswith(_MODULES) or module in _EXCEPTED or (step != "RESUME" and "JUMP_BACKWARD" not in step):
+        return False
+    if sys.exception() is not None:  # a cancellation would keep it from cleaning up
         return False
     below: FrameType | None = frame
     while below is not None:
-        if below.f_code.co_name in ("<module>", "__del__"):  # an import holds a lock, and an end may be amid anything
+        if below.f_code.co_name in _UNBROKEN:
             return False
         below = below.f_back
     return True
@@ -87,7 +97,7 @@ class Alarm:
 
     def _ring(self, _number: int, frame: FrameType | None) -> None:
         pacer = self._pacer
-        if pacer.running is None and pacer.ends != inf:  # else it is amid `unbroken`
+        if pacer.running is None:
             pacer.watch = self._set  # a node without paced work is not woken
         elif perf_counter() < pacer.ends:
             self._set()

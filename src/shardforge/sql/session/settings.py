@@ -226,7 +226,8 @@ class Settings:
         for name in list(self._current):
             known = PARAMETERS.get(name)
             if name not in IDENTITY and (known is None or not known.read_only):
-                self._put(name, self._reset.get(name, ""), local=False)
+                self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
+        self._refresh()
 
     def force(self, name: str, value: str) -> None:
         """Set what only the server may (for instance session_authorization), outside any transaction."""
@@ -245,7 +246,7 @@ class Settings:
                 self.force(f"transaction_{name}", default)
         self._defaults_version = self.version
 
-    def _put(self, name: str, value: str, *, local: bool) -> None:
+    def _put(self, name: str, value: str, *, local: bool, refreshed: bool = True) -> None:
         if name not in self._noted:  # a trigger may set it for each of a million rows
             self._noted.add(name)
             self._undo.append((name, self._session.get(name), self._current.get(name)))
@@ -253,7 +254,8 @@ class Settings:
         if not local:
             self._session[name] = value
         self.changed.add(name)
-        self._refresh()
+        if refreshed:
+            self._refresh()
 
     def mark(self) -> int:
         """A point to roll back to: a savepoint's, or the transaction's start (0)."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.turns import paced
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -56,7 +57,7 @@ async def drop_left(instance: Instance, begin: Callable[[], Session], name: str)
     for _ in range(TRIES):
         session = begin()
         try:
-            await session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE")
+            await paced(session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE"))
         except DatabaseError as error:
             failure = error
         else:
