@@ -16,8 +16,9 @@ from shardforge.sql.parse.libpg_query import SyntaxFailure, deparse_protobuf
 from shardforge.sql.parse.statements import LONG_TEXT, Node
 from shardforge.turns import breathe, on_thread
 
-_INTEGERS: Final = range(1, 5)
-"""Descriptors' cpp_type of integers, which may come as text."""
+_VARINT: Final = 0
+_WITH_LENGTH: Final = 2
+"""Protobuf's wire types. A raw parse tree has no floating-point numbers."""
 
 
 @cache
@@ -31,39 +32,41 @@ def _fields(message: Any) -> dict[str, Any]:
     return {name: field for field in message.fields for name in (field.name, field.json_name)}
 
 
-def _fill(message: Any, node: Node) -> None:
-    """As protobuf's json_format.ParseDict, which looks at all 250 fields of a Node for each of them."""
+def _encoded(message: Any, node: Node) -> bytes:
+    """A node in protobuf's form. The library writes a tree in one call, and looks at 250 fields in each node."""
     breathe()
-    fields = _fields(message.DESCRIPTOR)
+    fields, parts = _fields(message), []
     for name, value in node.items():
         if value is None:
             continue
         field = fields[name]
-        held = getattr(message, field.name)
-        if field.message_type is None:
-            if isinstance(value, list):
-                held.extend([_scalar(field, item) for item in value])
+        for item in value if isinstance(value, list) else (value,):
+            if field.message_type is None and field.type != field.TYPE_STRING:
+                parts += [_varint(field.number << 3 | _VARINT), _varint(_number(field, item) % (1 << 64))]
             else:
-                setattr(message, field.name, _scalar(field, value))
-        elif isinstance(value, list):
-            for item in value:
-                _fill(held.add(), item)
-        else:
-            held.SetInParent()
-            _fill(held, value)
+                data = item.encode() if field.message_type is None else _encoded(field.message_type, item)
+                parts += [_varint(field.number << 3 | _WITH_LENGTH), _varint(len(data)), data]
+    return b"".join(parts)
 
 
-def _scalar(field: Any, value: Any) -> Any:
-    if field.enum_type is not None:
-        return field.enum_type.values_by_name[value].number if isinstance(value, str) else value
-    return int(value) if field.cpp_type in _INTEGERS else value
+def _number(field: Any, value: Any) -> int:
+    """Of a truth value, of an enum's name, or of an integer, which may come as text."""
+    is_name = field.enum_type is not None and isinstance(value, str)
+    return int(field.enum_type.values_by_name[value].number if is_name else value)
+
+
+def _varint(number: int) -> bytes:
+    digits = bytearray()
+    while number >> 7:
+        digits.append(number & 0x7F | 0x80)
+        number >>= 7
+    digits.append(number)
+    return bytes(digits)
 
 
 def deparse_statement(node: Node) -> str:
     """The SQL text of a statement node, such as `{"SelectStmt": ...}`."""
-    tree = _messages().ParseResult()
-    _fill(tree, {"stmts": [{"stmt": with_brackets(node)}]})
-    data = tree.SerializeToString()
+    data = _encoded(_messages().ParseResult.DESCRIPTOR, {"stmts": [{"stmt": with_brackets(node)}]})
     result = on_thread(deparse_protobuf, data) if len(data) > LONG_TEXT else deparse_protobuf(data)
     if isinstance(result, SyntaxFailure):
         raise QueryError(result.message, "XX000")
