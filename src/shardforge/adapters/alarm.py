@@ -18,11 +18,11 @@ from typing import Final
 
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 
-LOOK_SECONDS: Final = 0.008
+LOOK_SECONDS: Final = 0.004
 """Between two looks at work that is in time."""
 RETRY_SECONDS: Final = 0.0001
 """Between two looks at work that is late."""
-GRACE_SECONDS: Final = 0.002
+GRACE_SECONDS: Final = 0.001
 """Processor time that late work still gets. A process that had to wait for a core is late too, and will breathe."""
 
 _MODULES: Final = tuple(
