@@ -11,6 +11,7 @@ from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.explain_formats import FORMATS
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.prepared_sql import executed
 from shardforge.sql.types.oids import TEXT
 
 if TYPE_CHECKING:
@@ -57,27 +58,51 @@ def columns_of(node: Node) -> tuple[OutputColumn, ...]:
 async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
     columns, options = columns_of(node), _options(node)
-    inner = session.prepare_parsed(
-        replace(prepared.statement, node=node["query"]), prepared.parameter_types, variables=prepared.variables
-    )
+    whole = _prepared(session, prepared, node["query"])
+    inner, values = _planned(session, whole, params)
+    analyzes = options.get("analyze", "false") in ("true", "on", "1")
     if session.access is not None:
         session.access.check(inner.needs)
     if inner.steps is not None:
         lines = _explain_steps(inner)
     elif inner.executable is None:
         lines = ["Utility Statement"]
-    elif options.get("analyze", "false") in ("true", "on", "1"):
-        lines = await _analyze(session, inner, params)
+    elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
+        begun_ns, lines = session.instance.clock.monotonic_ns(), inner.executable.plan.explain()
+        await session.run(whole, params)
+        lines.append(_time_since(session, begun_ns))
+    elif analyzes:
+        lines = await _analyze(session, inner, values)
     else:
-        inner.executable.check(params)
+        inner.executable.check(values)
         context = session.context()
         context.transaction = session.transaction()
-        lines = inner.executable.plan.explain() + inner.executable.explain_columns(context, params)
+        lines = inner.executable.plan.explain() + inner.executable.explain_columns(context, values)
     lines = [visible_types(line, session.catalog, session.search_path) for line in lines]
     form = options.get("format", "text")
     if form != "text":
         return Outcome("EXPLAIN", columns, rows=[(FORMATS[form][1](lines),)])
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
+
+
+def _prepared(session: Session, outer: Prepared, node: Node) -> Prepared:
+    """A statement that is a part of another one."""
+    statement = replace(outer.statement, node=node)
+    return session.prepare_parsed(statement, outer.parameter_types, variables=outer.variables)
+
+
+def _planned(session: Session, prepared: Prepared, params: Sequence[Any]) -> tuple[Prepared, Sequence[Any]]:
+    """The statement whose plan is shown, with its values: some statements only run a query."""
+    ((name, node),) = prepared.node.items()
+    if name == "ExecuteStmt":
+        target, values = executed(session, node, prepared.text)
+        return target, values if target.constants is None else target.constants
+    if name in ("DeclareCursorStmt", "CreateTableAsStmt"):
+        return _planned(session, _prepared(session, prepared, node["query"]), params)
+    if "intoClause" in node:
+        query = {key: value for key, value in node.items() if key != "intoClause"}
+        return _prepared(session, prepared, {name: query}), params
+    return prepared, params
 
 
 def _explain_steps(prepared: Prepared) -> list[str]:
@@ -107,7 +132,9 @@ async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> 
     executable = inner.executable
     if executable is None:  # a rule was made meanwhile
         raise serialization_failure(cause="change of a definition")
-    begun = session.instance.clock.monotonic_ns()
-    lines = await executable.analyze(context, params)
-    elapsed_ms = (session.instance.clock.monotonic_ns() - begun) / 1e6
-    return [*lines, f"Execution Time: {elapsed_ms:.3f} ms"]
+    begun_ns = session.instance.clock.monotonic_ns()
+    return [*await executable.analyze(context, params), _time_since(session, begun_ns)]
+
+
+def _time_since(session: Session, begun_ns: int) -> str:
+    return f"Execution Time: {(session.instance.clock.monotonic_ns() - begun_ns) / 1e6:.3f} ms"
