@@ -16,6 +16,7 @@ import pytest
 
 from shardforge import turns
 from shardforge.adapters import pacing
+from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
@@ -140,6 +141,20 @@ async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
         await run(writer, both)
         assert not reading.done()
         assert await reading == [(0,)]
+
+
+async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -> None:
+    async with running_node() as node:
+        one, other = session_of(node), session_of(node)
+        await run(other, "CREATE TABLE t (n int)")
+        columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
+        prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
+        making = asyncio.ensure_future(turns.paced(one.run(prepared)))
+        for _ in range(30 * pacing.LOOP_TURNS):
+            await asyncio.sleep(0)
+        await run(other, "DROP TABLE t")
+        with pytest.raises(DatabaseError, match='relation "t" does not exist'):
+            await making
 
 
 async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.routine_bodies import BodyStatement, source_of, statements_of
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
@@ -270,6 +270,8 @@ class NameResolver:
     def _with_alias(self, made: Node, node: Node, old: Table | View) -> Node:
         """The relation under the names that the query knows it and its columns by."""
         new: Any = self._ddl.catalog.relation_by_id(old.id)
+        if new is None:  # others have had their turns since the query was bound
+            raise OutdatedError(f'relation "{old.name}" does not exist', "42P01")
         alias = node.get("alias", {})
         given = [item["String"]["sval"] for item in alias.get("colnames", [])]
         before = [column for column in old.columns if not column.dropped and not column.hidden]
