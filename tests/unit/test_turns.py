@@ -250,6 +250,29 @@ async def test_many_rows_are_freed_little_by_little() -> None:
     assert few == [1, 2], "they go with the list"
 
 
+async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, rows, order = 0.0, list(range(4 * pacing.BURIED_AT_ONCE)), ""
+    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
+    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+
+    async def work() -> None:
+        nonlocal now, order
+        while rows:
+            now += 1.5
+            turns.breathe()
+            order += "w"
+
+    workers = asyncio.gather(*[turns.paced(work()) for _ in range(5)])
+    await asyncio.sleep(0)
+    turns.bury(rows)
+    while left := len(rows):
+        await asyncio.sleep(0)
+        order += "." if len(rows) == left else "f"
+    assert order.replace(".", "") == "wf" * 4
+    assert min(map(len, order.replace("f", "w").split("w")[1:-1])) >= pacing.LOOP_TURNS - 2
+    await workers
+
+
 async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of_it_stays() -> None:
     class Leaf(str):
         __slots__ = ("__weakref__",)

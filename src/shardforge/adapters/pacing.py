@@ -30,6 +30,8 @@ LOOP_TURNS: Final = 12
 """Turns of the event loop that the others have after it, at most. A commit is a chain of short ones."""
 BURIED_AT_ONCE: Final = 10_000
 """Rows whose end takes about a millisecond."""
+TREE_STEPS: Final = BURIED_AT_ONCE // 4
+"""Objects of a tree whose end takes as long."""
 YOUNG_TURNS: Final = 8
 """After so many turns of long work the garbage collector looks at the young objects.
 
@@ -278,16 +280,21 @@ class ClockPacer(turns.Pacer):
             return False
         self._graves.append(freed)
         if len(self._graves) == 1:
-            loop.call_soon(self._free_some)
+            loop.call_soon(self._queue_graves)  # not here: the garbage collector may bury amid a change of the queue
         return True
 
-    def _free_some(self) -> None:
+    def _queue_graves(self) -> None:
+        """Freeing is long work too. It has every other turn, so it keeps up with all the work that buries."""
+        self.next_turn().add_done_callback(self._free_some)
+        self._queue.insert(1, self._queue.pop())
+
+    def _free_some(self, _turn: object) -> None:
         for _ in self._graves[0]:
             break
         else:
             del self._graves[0]
         if self._graves:
-            asyncio.get_running_loop().call_soon(self._free_some)
+            self._queue_graves()
 
     def _stop(self, awaited: asyncio.Future[Any] | None) -> None:
         """Let the others have their turns, and go on when what is awaited is there."""
@@ -307,7 +314,7 @@ def _freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
 
 def _freed_trees(left: list[Any]) -> Iterator[None]:
     while left:
-        for _ in range(BURIED_AT_ONCE):
+        for _ in range(TREE_STEPS):
             if left:
                 _free_last(left)
         yield
