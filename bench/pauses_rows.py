@@ -43,6 +43,7 @@ STATEMENTS = [
     Long("FOR UPDATE, 300,000 rows", sql("SELECT count(*) FROM (SELECT * FROM child FOR UPDATE) x"), FAMILY),
     Long("pg_locks, ROLLBACK TO, 300,000 rows", sql("BEGIN; SAVEPOINT a; UPDATE child SET n = 0; SELECT count(*) FROM pg_locks; ROLLBACK TO a; COMMIT"), FAMILY),
     Long("UPDATE of 300,000 rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1; COMMIT; SELECT sum(n) FROM child"), FAMILY, patience=2),
+    Long("UPDATE of 45,000 scattered rows in columns", sql("SELECT sum(n) FROM child; UPDATE child SET n = n + 1 WHERE id IN (SELECT md5(g::text)::uuid FROM generate_series(1, 45000) g); COMMIT; SELECT sum(n) FROM child"), FAMILY),
     Long("ON DELETE CASCADE, 300,000 rows", sql("DELETE FROM parent; COMMIT; SELECT * FROM child LIMIT 1"), FAMILY, FAMILY),
     Long("scans over 300,000 removed intents", sql("BEGIN; INSERT INTO resolved SELECT g FROM generate_series(-60000, -1) g; SELECT count(*) FROM resolved; SELECT * FROM resolved ORDER BY id DESC LIMIT 1; COMMIT"), RESOLVED, RESOLVED),
     Long("INSERT ... SELECT, a million rows", sql("INSERT INTO million SELECT g, 0 FROM generate_series(1, 1000000) g"), MILLION, patience=4),

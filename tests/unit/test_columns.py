@@ -357,15 +357,18 @@ async def test_a_query_that_is_given_up_leaves_the_copy_to_the_next(node, sessio
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
+@pytest.mark.parametrize("step", ["_divided", "read_settled"])
 @given_by(on_node)
-async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(node, session, *, monkeypatch, error):
-    async def failing(*_):
+async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(
+    node, session, *, monkeypatch, error, step
+):
+    def failing(*_):
         raise error
 
     count = "SELECT count(id) FROM sale"
     assert await run(session, count) == [(ROWS,)]
     await run(session, "DELETE FROM sale WHERE id <= 4")
-    monkeypatch.setattr(feed, "read_settled", failing)
+    monkeypatch.setattr(feed, step, failing)
     with pytest.raises(type(error)):
         await run(session_of(node), count)
     monkeypatch.undo()

@@ -68,8 +68,9 @@ async def test_no_loop_goes_over_all_rows(name):
         assert await loops_without_breath(run(session, statement), ROWS) == []
 
 
-async def test_a_feed_takes_a_transaction_of_more_rows_than_it_remembers(monkeypatch):
-    monkeypatch.setattr(feed, "HINTS_MAX", 10)
+@pytest.mark.parametrize("remembered", [10, 2 * ROWS])
+async def test_a_feed_takes_a_transaction_of_many_rows(monkeypatch, remembered):
+    monkeypatch.setattr(feed, "HINTS_MAX", remembered)
     async with running_node() as node:
         session = await filled(node)
         coordinator = node.instance.store.coordinator

@@ -17,16 +17,17 @@ import asyncio
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, MutableMapping, Sequence
+from operator import itemgetter
 from typing import NamedTuple
 
-from shardforge.chunks import Pile
+from shardforge.chunks import Pile, in_order
 from shardforge.hashtables import roomy
 from shardforge.ids import Timestamp
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Outline
-from shardforge.turns import each, in_turns, parts
+from shardforge.turns import each, in_turns, next_turn, parts
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import moved, read_settled
@@ -101,7 +102,7 @@ class Feed:
 
     def _forget_hints(self) -> None:
         """What they say, scans find out: until all of them are resolved."""
-        self._unsure = max([self._unsure, *(timestamp for timestamp, _ in self._hints)])
+        self._unsure = max(self._unsure, max(map(itemgetter(0), self._hints), default=self._unsure))
         self._hints.clear()
         self._scan_due = True
 
@@ -143,9 +144,12 @@ class Feed:
     async def _places(self, until: Timestamp) -> tuple[list[Place], Timestamp]:
         """Where changes are, in order, up to a timestamp that is no later than `until`."""
         if not self._scan_due:
-            due = sorted(place for place in self._hints if place[0] <= until)
-            self._hints = [place for place in self._hints if place[0] > until]
-            return [place for place in due if place[0] > self.position], until
+            left, self._hints = self._hints, []  # commits leave new ones meanwhile
+            try:
+                due, left = await in_turns(_divided, left, self.position, until)
+            finally:
+                self._hints += left
+            return due, until
         self._scan_due = False
         try:
             found, reached = await self._scan(until)
@@ -166,7 +170,7 @@ class Feed:
             async for key, timestamp in self._versions(start, end, until):
                 looked += 1
                 if looked % VERSIONS_A_TURN == 0:
-                    await asyncio.sleep(0)
+                    await next_turn()
                 if timestamp > until or not (self._owns is None or self._owns(key)):
                     continue
                 found[timestamp].append(key)
@@ -222,7 +226,7 @@ async def versions(
             for version in found:
                 yield version.key, Timestamp(version.timestamp)
             if number:
-                await asyncio.sleep(0)
+                await next_turn()
         return
     while start:
         page = await participant.remote.versions_in(start, end, since, until)
@@ -243,6 +247,12 @@ def _keep_first(found: dict[Timestamp, list[bytes]], count: int, count_max: int)
         if count <= count_max:
             break
     return count, Timestamp(timestamp - 1)
+
+
+def _divided(hints: Sequence[Place], since: Timestamp, until: Timestamp) -> tuple[list[Place], list[Place]]:
+    """Those in (since, until], in order, and the later ones."""
+    due = Pile(place for place in each(hints) if since < place[0] <= until)
+    return Pile(in_order(due)), [place for place in each(hints) if place[0] > until]
 
 
 def _in_order(found: Mapping[Timestamp, Sequence[bytes]]) -> list[Place]:
@@ -321,7 +331,7 @@ class NetChanges:
         found = Net(await in_turns(Pile, each(self._keys)), Pile(), Pile())
         for number, key in enumerate(found.keys):
             if not number % KEYS_A_TURN:
-                await asyncio.sleep(0)
+                await next_turn()
             before, after = await read_settled(router, key, self.since), await read_settled(router, key, feed.position)
             if before != after:
                 found.old.extend(() if before is None else (before,))
