@@ -76,11 +76,11 @@ class CommitProcess:
         "_done",
         "_failed",
         "_fits_record",
-        "_large",
         "_parts",
         "_timestamp",
         "_transaction",
         "_waiting",
+        "large",
     )
 
     def __init__(self, coordinator: Coordinator, transaction: Transaction) -> None:
@@ -88,7 +88,7 @@ class CommitProcess:
         self._transaction = transaction
         self._timestamp = Timestamp(0)
         self._waiting = 0
-        self._large = transaction.streamed is not None or len(transaction.writes.values) > LARGE
+        self.large = transaction.streamed is not None or len(transaction.writes.values) > LARGE
         self._anchor = b""
         self._failed: Outcome | None = None
         self._parts: list[CommitPart] = []
@@ -97,7 +97,7 @@ class CommitProcess:
 
     async def run(self) -> None:
         """Commit, or raise 40001 or 40003."""
-        large, reserved = self._large, Timestamp(0)
+        large, reserved = self.large, Timestamp(0)
         try:
             if large:  # each step takes a while: heartbeats must not wait for all of them
                 reserved = await reserve(self._coordinator, self._transaction)
@@ -190,7 +190,7 @@ class CommitProcess:
             part = parts.get(shard)
             if part is None:
                 part = parts[shard] = CommitPart(participant)
-                if self._large:
+                if self.large:
                     part.writes = plain_pile()
                 self._parts.append(part)
             part.writes.append(write)
@@ -295,7 +295,7 @@ class CommitProcess:
         locks = iter(transaction.locks.items())
         while portion := list(islice(locks, STEP)):
             broken += [(key, held) for key, held in portion if held.term != held.participant.term]
-            if self._large or len(portion) == STEP:
+            if self.large or len(portion) == STEP:
                 await asyncio.sleep(0)
         for key, held in broken:
             participant = self._coordinator.router.shard_of(key)
@@ -384,7 +384,7 @@ class CommitProcess:
             if streamed is not None and streamed.files:
                 self._coordinator.spawn(self._end_loaded(streamed.files))
                 return
-            if self._large:
+            if self.large:
                 for part in self._prepared_parts:
                     part.current_commit().committed = True
                 self._coordinator.spawn(self._end_large())

@@ -285,7 +285,8 @@ class Coordinator:
                 self.abandon(transaction)
                 raise
         self.committing.add(transaction.id)
-        await CommitProcess(self, transaction).run()
+        process = CommitProcess(self, transaction)
+        await (paced(process.run()) if process.large else process.run())
 
     def alive(self, txn: TxnId) -> bool:
         """Whether the transaction's intents are this coordinator's business."""
