@@ -173,6 +173,13 @@ def in_order(
     left = iter(items)
     runs = []
     while run := sorted(islice(left, SHORT), key=key, reverse=descending):
-        runs.append(each(Pile(run)))
+        runs.append(run)
         breathe()
-    return merge(*runs, key=key, reverse=descending)
+    return _merged(runs, key, descending)
+
+
+def _merged(runs: list[list[Any]], key: Callable[[Any], Any] | None, descending: bool) -> Iterator[Any]:
+    try:
+        yield from merge(*map(each, runs), key=key, reverse=descending)
+    finally:
+        bury(runs, SHORT)  # each is short, but all end at once

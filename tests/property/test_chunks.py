@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, repeated
+from shardforge.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, in_order, repeated
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 from shardforge.storage import valuecodec
@@ -73,6 +73,13 @@ def test_whatever_goes_over_the_items_breathes(work, pacer):
 def test_an_iterator_outlives_its_sequence(pacer, monkeypatch):
     monkeypatch.setattr(pacer, "bury", lambda rows, weight: rows.clear())
     assert sum(iter(repeated(1, 100_000))) == 100_000
+
+
+def test_the_runs_of_a_long_sort_are_buried(pacer, monkeypatch):
+    buried = []
+    monkeypatch.setattr(pacer, "bury", lambda runs, weight: buried.append(len(runs) * weight))
+    assert list(in_order(range(5 * SHORT, 0, -1))) == list(range(1, 5 * SHORT + 1))
+    assert buried == [5 * SHORT]
 
 
 def test_the_garbage_collector_does_not_look_through_the_items():
