@@ -17,7 +17,7 @@ from shardforge.shard.pending import PendingCommit
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import wait_for
 
-KEYS_A_STEP = 250
+KEYS_A_STEP = 125
 """Applying so many takes some milliseconds: each is read, removed and written."""
 KEYS_A_LOOK = 5_000
 """So many are looked up among the pending commits before others run."""
