@@ -97,6 +97,10 @@ class NamedZone:
         moment = _datetime(micros).replace(tzinfo=self._rules)
         return self._rules.fromutc(moment).tzname() or ""
 
+    def saves_daylight_at(self, micros: int) -> bool:
+        """Whether daylight saving time is in force at a UTC moment."""
+        return bool(self._rules.fromutc(_datetime(micros).replace(tzinfo=self._rules)).dst())
+
 
 def _seconds(offset: datetime.timedelta | None) -> int:
     assert offset is not None, "a zone with rules always knows its offset"

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import zoneinfo
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.functions.system_columns import xid_of
 from shardforge.sql.types.network import client_address
+from shardforge.sql.types.timezone import NamedZone, find_zone, zone_names
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, rows_of
 
@@ -159,14 +158,13 @@ def pg_cursors(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_timezone_names")
 def pg_timezone_names(ctx: VirtualContext) -> Iterator[Record]:
     """Every time zone, with its offset at the statement's time."""
-    moment = datetime(2000, 1, 1, tzinfo=UTC) + timedelta(microseconds=ctx.statement_us)
-    for name in sorted(zoneinfo.available_timezones()):
-        local = moment.astimezone(zoneinfo.ZoneInfo(name))
-        offset, saving = local.utcoffset(), local.dst()
-        micros = 0 if offset is None else int(offset.total_seconds()) * 1_000_000
+    moment = ctx.statement_us
+    for name in sorted(zone_names().values()):
+        zone = find_zone(name)
+        assert zone is not None, "it is listed"
         yield {
             "name": name,
-            "abbrev": local.tzname(),
-            "utc_offset": Interval(0, 0, micros),
-            "is_dst": bool(saving),
+            "abbrev": zone.abbreviation_at(moment),
+            "utc_offset": Interval(0, 0, zone.offset_at(moment) * 1_000_000),
+            "is_dst": isinstance(zone, NamedZone) and zone.saves_daylight_at(moment),
         }
