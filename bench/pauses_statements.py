@@ -173,5 +173,6 @@ STATEMENTS = [
     Long("arrays of a million: sort, append, position", sql("SELECT cardinality(a || a), array_position(a, 999999), a @> ARRAY[5], a = a FROM (SELECT array_agg(g) AS a FROM generate_series(1, 1000000) g) x")),
     Long("EXPLAIN of 20,000 OR", sql(f"EXPLAIN SELECT count(*) FROM other WHERE {' OR '.join(f'id = {n}' for n in range(20_000))}")),
     Long("catalog: what pg_dump asks of 1,000 tables", _dumped, ("tables",)),
+    Long("catalog: functions, dependencies, grants, time zones", sql("SELECT * FROM pg_proc; SELECT * FROM pg_depend; SELECT * FROM information_schema.column_privileges; SELECT * FROM pg_timezone_names"), ("tables",)),
     Long("catalog: columns of 1,000 tables", sql("SELECT count(*) FROM information_schema.columns"), ("tables",)),
 ]  # fmt: skip

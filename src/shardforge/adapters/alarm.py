@@ -41,6 +41,7 @@ _MODULES: Final = tuple(
         "session.explain",
         "session.same_meaning",
         "stored",
+        "virtual",
     )
 )
 """Beginnings of the names of modules that work on their statement and on a snapshot of the catalog."""
@@ -49,7 +50,7 @@ _EXCEPTED: Final = frozenset(
     for name in (
         *("ddl.bulk", "ddl.files"),  # they rely on the map of shards staying as it is until they wait
         *("execute.fewrows", "execute.onerow", "execute.point"),  # they read what is newest, without a snapshot
-        *("execute.spill", "execute.usage"),  # all sessions share these
+        *("execute.spill", "execute.usage", "virtual.base"),  # all sessions share these
     )
 )
 _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")

@@ -358,10 +358,9 @@ class TableLocks:
         return held or any(other.bars(waiter.mode) for other in before)
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
-        """(owner's name, table, mode, granted) of every lock and waiter, for pg_locks."""
-        for table, state in self._tables.items():
-            for owner, modes in state.holders.items():
-                for mode in modes_of(modes):
-                    yield owner.name, table, mode, True
-            for waiter in state.queue:
-                yield waiter.owner.name, table, waiter.mode, False
+        """(owner's name, table, mode, granted) of every lock and waiter. Others may run between any two."""
+        for table, state in list(self._tables.items()):
+            found = [
+                (owner.name, table, mode, True) for owner, modes in state.holders.items() for mode in modes_of(modes)
+            ]
+            yield from found + [(waiter.owner.name, table, waiter.mode, False) for waiter in state.queue]

@@ -112,8 +112,7 @@ class VirtualScan(Operator):
             try:
                 for row in self._table.rows(context):
                     made.append(tuple(pick((*row, *suffix))))
-                    if self._finders:  # made of the catalog's snapshot, and not of what others change
-                        breathe()
+                    breathe()
                 return made
             except MustWaitError as must:  # the context keeps what it waits for
                 await must.wait()
