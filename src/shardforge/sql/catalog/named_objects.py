@@ -113,7 +113,11 @@ class NamedObjects:
         found = self._named.get(key)
         return found if isinstance(found, kind) else None
 
-    def changed(self, oid: int, found: NamedObject | None) -> NamedObjects:
-        """The set with an object put in, or taken out."""
-        others = (known for known in self if known.id != oid)
-        return NamedObjects(others if found is None else (*others, found))
+    def changed(self, changes: Iterable[tuple[int, NamedObject | None]]) -> NamedObjects:
+        """The set with objects put in, or taken out."""
+        left = self._by_id.copy()
+        for oid, found in changes:
+            left.pop(oid, None)
+            if found is not None:
+                left[oid] = found
+        return NamedObjects(left.values())

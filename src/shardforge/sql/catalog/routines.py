@@ -92,40 +92,42 @@ class RoutineIndex:
     A function of PostgreSQL's own is stored only to keep the operators and casts that call it, and is none of them.
     """
 
-    __slots__ = ("_by_id", "_by_name", "casts")
+    __slots__ = ("_by_id", "_by_name", "_called", "casts")
 
     def __init__(self, routines: Iterable[Routine] = ()) -> None:
-        self._by_id: Mapping[int, Known] = {r.id: Known(r, row_of(r)) for r in routines}
-        names: dict[str, list[Known]] = {}
-        for known in self:
-            names.setdefault(known.routine.name, []).append(known)
-        self._by_name: Mapping[str, list[Known]] = names
-        self.casts = self._casts()
+        self._by_id: dict[int, Known] = {}
+        self._by_name: dict[str, list[Known]] = {}
+        self._called: dict[int, Known] = {}
+        """Those that operators or casts call."""
+        self.casts: Mapping[tuple[int, int], tuple[Known, Cast]] = {}
         """By the types that they convert from and to."""
+        self._apply((routine.id, routine) for routine in routines)
 
-    def _casts(self) -> Mapping[tuple[int, int], tuple[Known, Cast]]:
-        kept = (known for known in self._by_id.values() if known.routine.casts)
-        return {(cast.source, cast.target): (known, cast) for known in kept for cast in known.routine.casts}
-
-    def changed(self, oid: int, routine: Routine | None) -> RoutineIndex:
-        """The index with another definition of a routine, or without it."""
-        before = self.get(oid)
+    def changed(self, changes: Iterable[tuple[int, Routine | None]]) -> RoutineIndex:
+        """The index with other definitions of routines, or without them."""
         made = RoutineIndex()
-        made._by_id = {key: known for key, known in self._by_id.items() if key != oid}
-        names = dict(self._by_name)
-        if before is not None:
-            left = [known for known in names[before.routine.name] if known is not before]
-            names[before.routine.name] = left
-            if not left:
-                del names[before.routine.name]
-        if routine is not None:
-            known = Known(routine, row_of(routine))
-            made._by_id = {**made._by_id, oid: known}
-            if oid >= FIRST_USER_OID:
-                names[routine.name] = [*names.get(routine.name, ()), known]
-        made._by_name = names
-        made.casts = made._casts()
+        made._by_id, made._by_name, made._called = self._by_id.copy(), self._by_name.copy(), self._called.copy()
+        made._apply(changes)
         return made
+
+    def _apply(self, changes: Iterable[tuple[int, Routine | None]]) -> None:
+        names = self._by_name  # its lists are replaced, as other indexes share them
+        for oid, routine in changes:
+            before = self._by_id.pop(oid, None)
+            self._called.pop(oid, None)
+            if before is not None and oid >= FIRST_USER_OID:
+                name = before.routine.name
+                names[name] = [known for known in names[name] if known is not before]
+                if not names[name]:
+                    del names[name]
+            if routine is not None:
+                known = self._by_id[oid] = Known(routine, row_of(routine))
+                if routine.operators or routine.casts:
+                    self._called[oid] = known
+                if oid >= FIRST_USER_OID:
+                    names[routine.name] = [*names.get(routine.name, ()), known]
+        called = self._called.values()
+        self.casts = {(cast.source, cast.target): (known, cast) for known in called for cast in known.routine.casts}
 
     def __iter__(self) -> Iterator[Known]:
         return (known for known in self._by_id.values() if known.routine.id >= FIRST_USER_OID)
@@ -147,7 +149,7 @@ class RoutineIndex:
         """The operators of that name, or all, each with the function that it calls."""
         return [
             (known, operator)
-            for known in self._by_id.values()
+            for known in self._called.values()
             for operator in known.routine.operators
             if name in ("", operator.name)
         ]

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import Final, NamedTuple, TypeAlias, get_args
+from typing import Any, Final, NamedTuple, TypeAlias, get_args
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
@@ -198,16 +198,14 @@ class CatalogSnapshot:
         """This snapshot with a session's further uncommitted changes on top."""
         changes = tuple(changes)
         copy = self._copy()
-        for change in changes:
-            copy._apply(change)
+        copy._apply(changes)
         copy.changes = self.changes + changes
         return copy
 
     def advanced(self, changes: Iterable[Change]) -> CatalogSnapshot:
         """The next committed snapshot of this database."""
         copy = self._copy()
-        for change in changes:
-            copy._apply(change)
+        copy._apply(changes)
         copy.base_version = copy.version
         copy.changes = ()
         copy.user_types = copy.user_types.committed()
@@ -235,52 +233,41 @@ class CatalogSnapshot:
         copy._parts = None
         return copy
 
-    def _apply(self, change: Change) -> None:
-        descriptor = change.descriptor
-        if change.kind == "relation":
-            if change.database_id != self.database.id:
-                return
-            self._remove_relation(change.id)
-            if isinstance(descriptor, (Table, View, SequenceDescriptor)):
-                self._add_relation(descriptor)
-        elif change.kind == "schema":
-            if change.database_id != self.database.id:
-                return
-            old = self._schemas.pop(change.id, None)
-            if old is not None:
-                del self._schema_names[old.name]
-            if isinstance(descriptor, Schema):
-                self._add_schema(descriptor)
-        elif change.kind == "type":
-            if change.database_id == self.database.id:
-                self.user_types = self.user_types.changed(
-                    change.id, descriptor if isinstance(descriptor, UserType) else None
-                )
-        elif change.kind == "extension":
-            if change.database_id == self.database.id:
-                self.extensions = self.extensions.changed(
-                    change.id, descriptor if isinstance(descriptor, Extension) else None
-                )
-        elif change.kind == "routine":
-            if change.database_id == self.database.id:
-                self.routines = self.routines.changed(
-                    change.id, descriptor if isinstance(descriptor, Routine) else None
-                )
-        elif change.kind in _NAMED:
-            if change.database_id == self.database.id:
-                self.objects = self.objects.changed(
-                    change.id, descriptor if isinstance(descriptor, NamedObject) else None
-                )
-        elif change.kind == "role":
-            self._roles.pop(change.id, None)
-            if isinstance(descriptor, Role):
-                self._roles[change.id] = descriptor
-        else:
-            self._databases.pop(change.id, None)
-            if isinstance(descriptor, Database):
-                self._databases[change.id] = descriptor
-                if change.id == self.database.id:
-                    self.database = descriptor
+    def _apply(self, changes: Iterable[Change]) -> None:
+        sets: dict[str, list[tuple[int, Any]]] = {}  # each of these is copied once, however many changes it has
+        for kind, database_id, oid, descriptor in changes:
+            if kind == "role":
+                self._roles.pop(oid, None)
+                if isinstance(descriptor, Role):
+                    self._roles[oid] = descriptor
+            elif kind == "database":
+                self._databases.pop(oid, None)
+                if isinstance(descriptor, Database):
+                    self._databases[oid] = descriptor
+                    if oid == self.database.id:
+                        self.database = descriptor
+            elif database_id != self.database.id:
+                continue
+            elif kind == "relation":
+                self._remove_relation(oid)
+                if isinstance(descriptor, (Table, View, SequenceDescriptor)):
+                    self._add_relation(descriptor)
+            elif kind == "schema":
+                old = self._schemas.pop(oid, None)
+                if old is not None:
+                    del self._schema_names[old.name]
+                if isinstance(descriptor, Schema):
+                    self._add_schema(descriptor)
+            else:
+                sets.setdefault("object" if kind in _NAMED else kind, []).append((oid, descriptor))
+        if "type" in sets:
+            self.user_types = self.user_types.changed(sets["type"])
+        if "routine" in sets:
+            self.routines = self.routines.changed(sets["routine"])
+        if "object" in sets:
+            self.objects = self.objects.changed(sets["object"])
+        for oid, extension in sets.get("extension", ()):
+            self.extensions = self.extensions.changed(oid, extension)
 
     def _add_schema(self, schema: Schema) -> None:
         self._schemas[schema.id] = schema

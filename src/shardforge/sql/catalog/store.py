@@ -367,7 +367,8 @@ class CatalogStore:
             for database_id, current in list(self._current.items()):
                 if any(change.database_id in (0, database_id) for change in changes):
                     self._note_redefined(current, changes)
-                    self._current[database_id] = current.advanced(changes)
+                    applied = current.version == snapshot.base_version  # nobody has changed it since
+                    self._current[database_id] = snapshot.advanced(()) if applied else current.advanced(changes)
             self._publish_databases(snapshot, changes)
             self._index_names()
             self.position += 1

@@ -28,13 +28,24 @@ class UserTypes:
 
     __slots__ = ("_by_id", "_committed", "_named")
 
-    def __init__(self, found: Iterable[UserType] = (), committed: UserTypes | None = None) -> None:
-        self._by_id = {known.id: known for known in found}
-        self._named = {
-            (known.schema_id, name): oid for known in self._by_id.values() for name, oid in named_types(known)
-        }
-        self._committed = committed or self
+    def __init__(self, found: Iterable[UserType] = ()) -> None:
+        self._by_id: dict[int, UserType] = {}
+        self._named: dict[tuple[int, str], int] = {}
+        self._committed = self._by_id
         """The types as others know them."""
+        for known in found:
+            self._add(known)
+
+    def _add(self, known: UserType) -> None:
+        self._by_id[known.id] = known
+        for name, oid in named_types(known):
+            self._named[known.schema_id, name] = oid
+
+    def _remove(self, known: UserType) -> None:
+        del self._by_id[known.id]
+        for name, oid in named_types(known):
+            if self._named.get((known.schema_id, name)) == oid:  # else an earlier change gave the name to another
+                del self._named[known.schema_id, name]
 
     def __iter__(self) -> Iterator[UserType]:
         return iter(self._by_id.values())
@@ -62,14 +73,24 @@ class UserTypes:
             name = f"_{name}".encode()[:63].decode(errors="ignore")
         return name
 
-    def changed(self, oid: int, found: UserType | None) -> UserTypes:
-        """The set with a type put in, or taken out, by a transaction that has not committed yet."""
-        others = (known for known in self if known.id != oid)
-        return UserTypes(others if found is None else (*others, found), self._committed)
+    def changed(self, changes: Iterable[tuple[int, UserType | None]]) -> UserTypes:
+        """The set with types put in, or taken out, by a transaction that has not committed yet."""
+        made = UserTypes()
+        made._by_id, made._named, made._committed = self._by_id.copy(), self._named.copy(), self._committed
+        for oid, found in changes:
+            if oid in made._by_id:
+                made._remove(made._by_id[oid])
+            if found is not None:
+                made._add(found)
+        return made
 
     def committed(self) -> UserTypes:
         """The set as others know it from now on."""
-        return self if self._committed is self else UserTypes(self)
+        if self._committed is self._by_id:
+            return self
+        made = UserTypes()
+        made._by_id, made._named, made._committed = self._by_id, self._named, self._by_id
+        return made
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:
         """Whether values may have the label: whoever can read them must know it, so it must be committed first.
