@@ -9,13 +9,14 @@ What was dropped after a timestamp that a backup still reads at stays until the 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Final
 
 from shardforge.ids import Timestamp
 from shardforge.keys import prefix_end
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
+from shardforge.turns import each, in_turns
 from shardforge.txn.coordinator import (
     Coordinator,
     Isolation,
@@ -82,10 +83,14 @@ async def _markers(
     try:
         horizon = await transaction.read_timestamp()
         async for chunk in transaction.scan(start, prefix_end(start)):
-            found += [(key, codec.decode_dropped(value)) for key, value in chunk]
+            found += await in_turns(_decoded, chunk)
     finally:
         await transaction.rollback()
     return found, horizon
+
+
+def _decoded(rows: Collection[tuple[bytes, bytes]]) -> list[tuple[bytes, codec.Dropped]]:
+    return [(key, codec.decode_dropped(value)) for key, value in each(rows)]
 
 
 async def _remove_span(coordinator: Coordinator, start: bytes, end: bytes, owns: Owns, limit: int) -> int:
