@@ -22,10 +22,18 @@ def _many(form: str, count: int, between: str = ", ") -> str:
 
 
 def _undone(name: str, text: str) -> Long:
-    return Long(name, sql(f"BEGIN; {text}; ROLLBACK"), tuple(SETUP))
+    return Long(name, sql(f"BEGIN; {text}; ROLLBACK"), ("steps",))
 
 
-SETUP = {"steps": _steps}
+def _objects(connection: psycopg.Connection[Any]) -> None:
+    connection.execute("DROP SCHEMA IF EXISTS objects CASCADE; CREATE SCHEMA objects")
+    for n in range(2_000):
+        connection.execute(
+            f"CREATE TYPE objects.e{n} AS ENUM ('a'); CREATE FUNCTION objects.f{n}(objects.e{n}) RETURNS int RETURN 1"
+        )
+
+
+SETUP = {"steps": _steps, "objects": _objects}
 
 STATEMENTS = [
     _undone("a function in SQL, 30,000 calls of itself", "SELECT twice(14)"),
@@ -37,5 +45,6 @@ STATEMENTS = [
     _undone("a view of 5,000 OR", f"CREATE VIEW ors AS SELECT * FROM steps WHERE {_many('n = {n}', 5_000, ' OR ')}; SELECT pg_get_viewdef('ors')"),
     _undone("MERGE with 2,000 WHEN", f"MERGE INTO steps USING (SELECT 1 AS g) s ON id = g {_many('WHEN MATCHED AND n = {m} THEN UPDATE SET n = {n}', 2_000, ' ')}"),
     _undone("DROP of 20,000 missing tables", f"DROP TABLE IF EXISTS {_many('missing{n}', 20_000)}"),
+    Long("GRANT and DROP of 2,000 functions and types", sql("REVOKE ALL ON ALL FUNCTIONS IN SCHEMA objects FROM PUBLIC; COMMIT; DROP SCHEMA objects CASCADE"), ("objects",), ("objects",)),
     Long("100,000 notifications", sql("LISTEN many; COMMIT; SELECT count(pg_notify('many', g::text)) FROM generate_series(1, 100000) g")),
 ]  # fmt: skip

@@ -12,7 +12,7 @@ from shardforge.sql.execute.expressions import membership
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import keys_of
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, run_script, running_node, session_of
 
 GROWTH_MAX = 2.5
 
@@ -27,13 +27,13 @@ TEXTS: dict[str, Callable[[int], str]] = {
 }
 
 
-async def calls(work: Awaitable[object]) -> int:
-    """How many functions are called for it."""
+async def calls(work: Awaitable[object], within: str = "") -> int:
+    """How many functions are called for it, in the modules whose names begin so."""
     count = 0
 
-    def called(_frame: Any, event: str, _arg: Any) -> None:
+    def called(frame: Any, event: str, _arg: Any) -> None:
         nonlocal count
-        count += event in ("call", "c_call")
+        count += event in ("call", "c_call") and frame.f_globals.get("__name__", "").startswith(within)
 
     sys.setprofile(called)
     try:
@@ -77,6 +77,28 @@ async def test_dropping_tables(way: str, few: int, many: int, growth_max: float)
             if way == "cascade":
                 counts.append(cascade)
         assert counts[1] < growth_max * counts[0], counts
+
+
+OBJECTS = """
+    CREATE TYPE many.e{n} AS ENUM ('a');
+    CREATE DOMAIN many.d{n} AS many.e{n};
+    CREATE FUNCTION many.f{n}(a many.e{n}) RETURNS boolean LANGUAGE sql IMMUTABLE RETURN true;
+    CREATE TABLE many.t{n} (e many.e{n} CHECK (many.f{n}(e)));
+    CREATE POLICY p ON many.t{n} USING (many.f{n}(e));
+    CREATE COLLATION many.c{n} FROM "C"
+"""
+
+
+async def test_statements_about_all_functions_and_types_of_a_schema() -> None:
+    statements = ["GRANT ALL ON ALL FUNCTIONS IN SCHEMA many TO r", "DROP OWNED BY r", "DROP SCHEMA many CASCADE"]
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE ROLE r")
+        counts = []
+        for objects in (40, 120):
+            await run_script(session, "CREATE SCHEMA many;" + ";".join(OBJECTS.format(n=n) for n in range(objects)))
+            counts.append([await calls(run(session, text), "shardforge.sql") / objects for text in statements])
+        assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
 
 
 async def test_a_long_list_of_parameters_is_converted_once(monkeypatch: pytest.MonkeyPatch) -> None:

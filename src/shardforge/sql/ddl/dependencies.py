@@ -9,7 +9,6 @@ Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletion
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import cached_property
 from math import inf
 from operator import attrgetter
 from typing import Any
@@ -23,7 +22,6 @@ from shardforge.sql.catalog.descriptors import (
     Extension,
     ForeignKey,
     Index,
-    Policy,
     Routine,
     Schema,
     Sequence,
@@ -35,7 +33,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import WORDS, dictionaries_of, object_by_id, object_name
 from shardforge.sql.catalog.operator_classes import class_of
-from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.routine_parts import Parameter, Uses
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import Rule
@@ -44,7 +41,6 @@ from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.catalog.typenames import (
     cast_name,
     extension_name,
-    relations_named,
     routines_named,
     type_below,
     types_named,
@@ -56,9 +52,9 @@ from shardforge.sql.catalog.usertypes import base_of, named_types
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop_plan import DropPlan
+from shardforge.sql.ddl.mentions import Mentions
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
 from shardforge.turns import breathe
@@ -103,70 +99,21 @@ class Dependents:
     def __init__(self, ddl: Ddl, plan: DropPlan) -> None:
         self._ddl = ddl
         self._catalog: CatalogSnapshot = ddl.catalog
+        self._mentions = Mentions(ddl.catalog)
         self._plan = plan
         self._followed: set[int] = set()
         """Objects of text search, and routines, whose dependents are in the plan."""
 
-    @cached_property
-    def _others(self) -> list[StoredRelation]:
-        """All but plain tables, of which there may be thousands, in the order in which they were made."""
-        found = [r for r in self._catalog.relations() if type(r) is not Table or r.query is not None or r.policies]
-        return sorted(found, key=attrgetter("id"))
-
-    @cached_property
-    def _queries(self) -> dict[int, list[tuple[View | Table, View]]]:
-        """Views, in the order in which they were made, by the relations that they read."""
-        found: dict[int, list[tuple[View | Table, View]]] = {}
-        for relation, view in sorted(self._catalog.queries(), key=lambda item: item[0].id):
-            for oid in set(view.depends_on):
-                found.setdefault(oid, []).append((relation, view))
-        return found
-
-    @cached_property
-    def _policies(self) -> list[tuple[Table, Policy, View]]:
-        """Every query of a policy."""
-        return [
-            (table, policy, getattr(policy, place))
-            for table in self._others
-            if type(table) is Table
-            for policy, place in queries_of(table)
-        ]
-
-    @cached_property
-    def _rules(self) -> list[tuple[Table | View, Rule]]:
-        """Every rule, in the order in which they were made."""
-        return sorted(ruled(self._catalog), key=lambda item: item[1].oid)
-
-    def _policies_on(self, because: str, names: Callable[[View | Rule], bool]) -> None:
+    def _policies_on(self, oid: int, because: str, names: Callable[[View | Rule], bool]) -> None:
         """Add the policies and rules that name something, unless their tables go too."""
-        for relation, rule in self._rules:
+        for relation, rule in self._mentions.rules[oid]:
             if names(rule) and relation.id not in self._plan.relations and rule.oid not in self._plan.rules:
                 self._plan.rules[rule.oid] = (relation, rule)
                 self._plan.reports.append((f"rule {rule.name} on {describe(self._ddl, relation)}", because))
-        for table, policy, query in self._policies:
+        for table, policy, query in self._mentions.policies[oid]:
             if names(query) and table.id not in self._plan.relations and policy.oid not in self._plan.policies:
                 self._plan.policies[policy.oid] = (table, policy)
                 self._plan.reports.append((f"policy {policy.name} on {describe(self._ddl, table)}", because))
-
-    @cached_property
-    def _sequences(self) -> dict[int, list[Sequence]]:
-        """Sequences by the tables that own them."""
-        found: dict[int, list[Sequence]] = {}
-        for sequence in self._others:
-            if type(sequence) is Sequence and sequence.owned_by is not None:
-                found.setdefault(sequence.owned_by[0], []).append(sequence)
-        return found
-
-    @cached_property
-    def _defaults(self) -> dict[int, list[tuple[Table | View, Column]]]:
-        """Columns by the relations that their defaults name."""
-        found: dict[int, list[tuple[Table | View, Column]]] = {}
-        relations: list[Table | View] = [*self._catalog.tables(), *self._catalog.views()]
-        for table in sorted(relations, key=attrgetter("id")):
-            for column in table.columns:
-                for oid in relations_named(column.default) if column.default is not None else ():
-                    found.setdefault(oid, []).append((table, column))
-        return found
 
     def expand(self) -> None:
         """Add everything that depends on the plan's relations, schemas, types and columns."""
@@ -252,8 +199,8 @@ class Dependents:
                 self._views_on(relation.id, because, before=oid)
                 self._foreign_key(other, key, because)
         self._views_on(relation.id, because)
-        self._bodies(because, lambda uses: relation.id in uses.relations)
-        self._policies_on(because, lambda query: relation.id in query.depends_on)
+        self._bodies(relation.id, because, lambda uses: relation.id in uses.relations)
+        self._policies_on(relation.id, because, lambda query: relation.id in query.depends_on)
         if isinstance(relation, Sequence):
             self._defaults_of(relation)
 
@@ -278,7 +225,7 @@ class Dependents:
 
     def _views_on(self, oid: int, because: str, *, before: float = inf) -> None:
         """Add the views on a relation, those made before another object has its oid."""
-        for relation, _ in self._queries.get(oid, ()):
+        for relation, _ in self._mentions.queries[oid]:
             if relation.id < before:
                 self._add(relation, because)
 
@@ -295,17 +242,16 @@ class Dependents:
         because = describe(self._ddl, found)
         if isinstance(found, SearchDictionary):
             self._configurations_with(found.id, because)
-        for domain in sorted(self._catalog.domains(), key=lambda d: d.id):
-            if found.id in types_of_domain(domain):
-                self._add_type(domain, because)
-        for relation in sorted(self._catalog.relations(), key=lambda relation: relation.id):
+        for domain in self._mentions.domains[found.id]:
+            self._add_type(domain, because)
+        for relation in self._mentions.relations[found.id]:
             query = relation.query if isinstance(relation, Table) else relation
             if isinstance(query, View) and found.id in query.depends_on_types:
                 self._add(relation, because)
             elif isinstance(relation, Table) and relation.id not in self._plan.relations:
                 self._collated(found.id, relation, because)
                 self._naming_type(found.id, relation, because)
-        self._policies_on(because, lambda query: found.id in query.depends_on_types)
+        self._policies_on(found.id, because, lambda query: found.id in query.depends_on_types)
 
     def _collated(self, collation: int, table: Table, because: str) -> None:
         """Add the columns of a table, and the indexes, that have a collation."""
@@ -399,9 +345,9 @@ class Dependents:
             self._plan.types[found.id] = found
             self._plan.reports.append((describe(self._ddl, found), because))
 
-    def _bodies(self, because: str, names: Callable[[Uses], bool]) -> None:
+    def _bodies(self, oid: int, because: str, names: Callable[[Uses], bool]) -> None:
         """Add the routines whose bodies cannot be without something, and what uses them."""
-        for routine in sorted((known.routine for known in self._catalog.routines), key=lambda found: found.id):
+        for routine in self._mentions.bodies[oid]:
             if routine.uses is not None and routine.id not in self._plan.routines and names(routine.uses):
                 self._plan.routines[routine.id] = routine
                 self._plan.reports.append((describe(self._ddl, routine), because))
@@ -415,23 +361,24 @@ class Dependents:
         for operator in routine.operators:
             sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
             self._plan.reports.append((f"operator {operator.name}({','.join(sides)})", because))
-        for other in sorted((known.routine for known in self._catalog.routines), key=lambda found: found.id):
-            parts = () if other.aggregate is None else (other.aggregate.transition, other.aggregate.final)
-            if routine.id in parts and other.id not in self._plan.routines:
+        for other in self._mentions.aggregates[routine.id]:
+            if other.id not in self._plan.routines:
                 self._plan.routines[other.id] = other
                 self._plan.reports.append((describe(self._ddl, other), because))
-        for table in sorted(self._catalog.tables(), key=lambda t: t.id):
-            if table.id not in self._plan.relations:
-                self._naming_type(routine.id, table, because)
-            self._triggers_of(routine, table)
-        for relation in self._others:
+        users = self._mentions.relations[routine.id]
+        for table in users:
+            if isinstance(table, Table):
+                if table.id not in self._plan.relations:
+                    self._naming_type(routine.id, table, because)
+                self._triggers_of(routine, table)
+        for relation in users:
             view = relation.query if isinstance(relation, Table) else relation
             if isinstance(relation, View):
                 self._triggers_of(routine, relation)
             if isinstance(view, View) and routine.id in view.depends_on_routines:
                 self._add(relation, because)
-        self._bodies(because, lambda uses: routine.id in uses.others)
-        self._policies_on(because, lambda query: routine.id in query.depends_on_types)
+        self._bodies(routine.id, because, lambda uses: routine.id in uses.others)
+        self._policies_on(routine.id, because, lambda query: routine.id in query.depends_on_types)
 
     def _triggers_of(self, routine: Routine, relation: Table | View) -> None:
         """Add the triggers of a relation that call a function."""
@@ -443,29 +390,27 @@ class Dependents:
 
     def _routines_of(self, types: set[int], because: str) -> None:
         """Add the routines that take or return one of these types."""
-        for routine, _ in self._catalog.routines:
-            used = {routine.result_type, *(p.type_oid for p in routine.parameters)}
-            used |= {routine.result_domain or routine.result_type, *(p.declared for p in routine.parameters)}
-            if used & types and routine.id not in self._plan.routines:
+        for routine in sorted((one for oid in types for one in self._mentions.signatures[oid]), key=attrgetter("id")):
+            if routine.id not in self._plan.routines:
                 self._plan.routines[routine.id] = routine
                 self._plan.reports.append((describe(self._ddl, routine), because))
 
     def _of_type(self, found: UserType) -> None:
         because = describe(self._ddl, found)
         own = [oid for _, oid in named_types(found)]
-        self._bodies(because, lambda uses: found.id in uses.others)
+        self._bodies(found.id, because, lambda uses: found.id in uses.others)
         self._routines_of({*own, *(oid + 1 for oid in own)}, because)
-        self._policies_on(because, lambda query: found.id in query.depends_on_types)
-        users = sorted(self._catalog.relations(), key=lambda relation: relation.id)
+        self._policies_on(found.id, because, lambda query: found.id in query.depends_on_types)
+        users = self._mentions.relations[found.id]
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 for oid in own:
                     self._columns_of_type(relation, oid + 1, f"{because}[]")
-        for domain in sorted(self._catalog.domains(), key=lambda d: d.id):
-            if domain.id not in self._plan.types and found.id in types_of_domain(domain):
+        for domain in self._mentions.domains[found.id]:
+            if domain.id not in self._plan.types:
                 self._add_type(domain, because)
                 self._of_type(domain)
-        for composite in self._catalog.user_types.composites():
+        for composite in self._mentions.composites[found.id]:
             for column in composite.columns if composite.id not in self._plan.types else ():
                 if found.id in type_below(column.type_oid) | type_below(column.domain):
                     what = f"column {column.name} of composite {describe(self._ddl, composite)}"
@@ -531,7 +476,7 @@ class Dependents:
             self._plan.reports.append((what, because))
 
     def _owned_sequences(self, table: Table, column_id: int | None) -> None:
-        for sequence in self._sequences.get(table.id, ()):
+        for sequence in self._mentions.sequences[table.id]:
             owned = sequence.owned_by
             if owned is None or sequence.id in self._plan.relations:
                 continue
@@ -540,7 +485,7 @@ class Dependents:
                 self._defaults_of(sequence, owner=owned)
 
     def _defaults_of(self, sequence: Sequence, owner: tuple[int, int] | None = None) -> None:
-        for table, column in self._defaults.get(sequence.id, ()):
+        for table, column in self._mentions.defaults[sequence.id]:
             place = (table.id, column.id)
             gone = table.id in self._plan.relations or place in self._plan.columns
             if gone or place == owner or place in self._plan.defaults:
@@ -558,11 +503,11 @@ class Dependents:
     def of_column(self, table: Table, column: Column) -> None:
         """Add what depends on one column: views, foreign keys of other tables, generated columns."""
         because = f"column {column.name} of {describe(self._ddl, table)}"
-        for relation, view in self._queries.get(table.id, ()):
+        for relation, view in self._mentions.queries[table.id]:
             if (table.id, column.id) in view.depends_on_columns:
                 self._add(relation, because)
-        self._bodies(because, lambda uses: (table.id, column.id) in uses.columns)
-        self._policies_on(because, lambda query: (table.id, column.id) in query.depends_on_columns)
+        self._bodies(table.id, because, lambda uses: (table.id, column.id) in uses.columns)
+        self._policies_on(table.id, because, lambda query: (table.id, column.id) in query.depends_on_columns)
         for other in sorted(self._catalog.tables(), key=lambda t: t.id):
             for key in other.foreign_keys:
                 if key.target == table.id and column.id in key.target_columns:
