@@ -203,7 +203,9 @@ async def test_a_session_listens_to_a_bounded_number() -> None:
             await run(session, "LISTEN a")
             await run(session, "LISTEN b")
             assert (await failure(session, "LISTEN c")).sqlstate == "53400"
-        assert list(session.channels.listening) == ["a", "b"]
+            assert list(session.channels.listening) == ["a", "b"]
+            await run(session, "UNLISTEN a")
+        assert list(session.channels.listening) == ["b"]
 
 
 async def test_what_cannot_be_told_anything_does_not_listen() -> None:

@@ -179,7 +179,7 @@ class SessionChannels:
             self._change(channel, on=False)
 
     def _change(self, channel: str, *, on: bool) -> None:
-        if len(self.listening) + len(self._changes) >= CHANNELS_MAX:
+        if on and len(self.listening) + len(self._changes) >= CHANNELS_MAX:
             raise QueryError("too many channels to listen to", "53400", hint="UNLISTEN some of them.")
         self._changes.append((channel, on))
 
