@@ -101,6 +101,20 @@ async def test_statements_about_all_functions_and_types_of_a_schema() -> None:
         assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
 
 
+async def test_changes_of_a_table_with_many_partitions() -> None:
+    counts = []
+    for parts in (40, 120):
+        async with running_node() as node:
+            session = session_of(node)
+            await run(session, "CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id)")
+            for n in range(parts):
+                await run(session, f"CREATE TABLE p{n} PARTITION OF p FOR VALUES IN ({n})")
+            await run(session, "CREATE TABLE child (id int REFERENCES p ON DELETE CASCADE)")
+            statements = ["INSERT INTO p VALUES (1)", "UPDATE p SET id = 2", "DELETE FROM p"]
+            counts.append([await calls(run(session, text), "shardforge.sql") / parts for text in statements])
+    assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
+
+
 async def test_a_long_list_of_parameters_is_converted_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A driver sends small numbers as smallint, where the column is an integer."""
     async with running_node() as node:

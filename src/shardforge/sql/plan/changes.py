@@ -16,6 +16,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, FamilyMap
+from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.nodes import Membership, Partitions, Referenced, ReferencedParts, Referencing, TableChange
 from shardforge.sql.types import oids
@@ -30,6 +31,8 @@ class ChangePlanner:
         self._catalog = catalog
         self._replica = replica
         self._tables: dict[int, TableChange] = {}
+        self._maps: dict[int, PartitionMap] = {}
+        self._targets: dict[tuple[ForeignKey, int], Referenced] = {}
 
     def of_statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> TableChange:
         """The change that a statement makes; its expressions are already bound."""
@@ -115,9 +118,21 @@ class ChangePlanner:
             own = attnums_in(above, below)
             names = {attnum: names[own[attnum]] for attnum in own if own[attnum] in names}
             key = tuple(self._renamed(value, names) for value in self._key(above))
-            found.append(Membership(partition_map(self._catalog, above), below.id, key))
+            found.append(Membership(self._map(above), below.id, key))
             below = above
         return tuple(found)
+
+    def _map(self, table: Table) -> PartitionMap:
+        """Made once, as each of a table's partitions needs it."""
+        if table.id not in self._maps:
+            self._maps[table.id] = partition_map(self._catalog, table)
+        return self._maps[table.id]
+
+    def _referenced(self, key: ForeignKey, target: Table) -> Referenced:
+        """Made once, for the same reason."""
+        if (key, target.id) not in self._targets:
+            self._targets[key, target.id] = referenced(self._catalog, key, target)
+        return self._targets[key, target.id]
 
     def _renamed(self, value: Expression, names: Mapping[int, int]) -> Expression:
         def change(node: Any) -> Any:
@@ -145,7 +160,7 @@ class ChangePlanner:
         parts = partitions_of(self._catalog, table)
         changes: dict[int, TableChange] = {part.id: self.of_table(part) for part in parts}
         attnums: dict[int, dict[int, int]] = {part.id: attnums_in(table, part) for part in parts}
-        return Partitions(partition_map(self._catalog, table), self._key(table), changes, attnums)
+        return Partitions(self._map(table), self._key(table), changes, attnums)
 
     def _family(self, table: Table) -> Partitions:
         """A table and its descendants, each with its own rows. Triggers for statements are those of the table alone."""
@@ -178,7 +193,7 @@ class ChangePlanner:
         for key in () if table.foreign_keys_off else table.foreign_keys:
             target = self._catalog.table_by_id(key.target)
             assert target is not None, "a table that is referred to cannot be dropped alone"
-            found.append(referenced(self._catalog, key, target))
+            found.append(self._referenced(key, target))
         return tuple(found)
 
     def _referencing(self, table: Table) -> list[Referencing]:
@@ -188,7 +203,7 @@ class ChangePlanner:
         while True:
             for source, key in () if table.foreign_keys_off else self._keys_to(whole):
                 own = replace_struct(key, target=table.id, target_columns=tuple(names[a] for a in key.target_columns))
-                target = referenced(self._catalog, key, whole)
+                target = self._referenced(key, whole)
                 found.append(Referencing(own, source, _index_on(source, key), self.of_table(source), target))
             above = None if whole.bound is None else self._catalog.table_by_id(whole.bound.parent)
             if above is None:
