@@ -11,9 +11,9 @@ Source: PostgreSQL 15, src/backend/commands/sequence.c.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog import codec
@@ -73,6 +73,10 @@ class SequenceStore:
         self._coordinator = coordinator
         self._caches: dict[int, _Cache] = {}
         self._rowids: dict[int, _Cache] = {}
+
+    def memories(self) -> Iterable[dict[int, Any]]:
+        """What is kept by the number of a storage. Who removes an entry leaves a gap in its values, and no more."""
+        return self._caches, self._rowids
 
     # ---- sequences -------------------------------------------------------------------------------
 

@@ -22,14 +22,14 @@ class Counts:
 class Usage:
     """Counts by oid."""
 
-    __slots__ = ("_counts",)
+    __slots__ = ("counts",)
 
     def __init__(self) -> None:
-        self._counts: dict[int, Counts] = {}
+        self.counts: dict[int, Counts] = {}
 
     def of(self, oid: int) -> Counts:
         """Those of a table or index, to be read or added to."""
-        found = self._counts.get(oid)
+        found = self.counts.get(oid)
         if found is None:
-            found = self._counts[oid] = Counts()
+            found = self.counts[oid] = Counts()
         return found

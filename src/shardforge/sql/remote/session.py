@@ -31,10 +31,12 @@ from shardforge.sql.remote.transaction import (
 )
 from shardforge.sql.session import read_only
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome, selected
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings import Settings
+from shardforge.turns import in_turns
 from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.writes import WriteMemory
@@ -180,6 +182,7 @@ class RemoteSession(Session):
         """Bring the copy of the catalog up to date."""
         self.behind = False
         await self._copy.catch_up(self._remote.leader)
+        await in_turns(forget_leftovers, self.instance)
 
     def _remote_transaction(self) -> RemoteTransaction:
         transaction = self.transaction()

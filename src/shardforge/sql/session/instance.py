@@ -111,6 +111,8 @@ class Instance:
     """Of functions and procedures, compiled."""
     usage: Usage = field(default_factory=Usage)
     """What was done with tables and indexes."""
+    remembered: int = 0
+    """How many entries about relations were left when `leftovers` were last removed."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that need more memory than they may have."""
     advisory: LockTable = field(default_factory=lambda: LockTable(in_turn=True))

@@ -30,6 +30,7 @@ from shardforge.sql.session import (
 )
 from shardforge.sql.session.ddl_context import begin_ddl
 from shardforge.sql.session.identity import SESSION
+from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.parameters import parameter
 from shardforge.sql.session.settings import COMMIT_KEY
@@ -142,6 +143,7 @@ async def _ddl(session: Session, prepared: Prepared) -> Outcome:
     if session.read_only and next(iter(prepared.node)) not in read_only.ALLOWED:
         hint = "" if session.past is None else session.past.hint
         raise read_only.refusal(read_only.command_name(prepared.node), hint)
+    forget_leftovers(session.instance)
     index = prepared.node.get("IndexStmt")
     if index is not None and index.get("concurrent"):
         return Outcome(await concurrently.create_index(session, index))
