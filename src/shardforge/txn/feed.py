@@ -17,7 +17,6 @@ import asyncio
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, MutableMapping, Sequence
-from operator import itemgetter
 from typing import NamedTuple
 
 from shardforge.chunks import Pile, in_order
@@ -27,7 +26,7 @@ from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Outline
-from shardforge.turns import each, in_turns, next_turn, parts
+from shardforge.turns import bury, each, in_turns, next_turn, parts
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import moved, read_settled
@@ -67,6 +66,8 @@ class Feed:
         self._owns = owns
         self._hints_max = HINTS_MAX
         self._hints: list[Place] = []
+        self._hinted = Timestamp(0)
+        """No hint was later."""
         self._scan_due = since < coordinator.oracle.last
         self._unsure = coordinator.oracle.last
         """Commits up to here may have left no hint, also such as are not resolved yet."""
@@ -89,7 +90,10 @@ class Feed:
         if self._scan_due:
             self._unsure = max(self._unsure, timestamp)
         else:
-            self._hints += [(timestamp, key) for key in keys if self._is_mine(key)]
+            mine = [(timestamp, key) for key in keys if self._is_mine(key)]
+            if mine:
+                self._hints += mine
+                self._hinted = max(self._hinted, timestamp)
             if len(self._hints) > self._hints_max:
                 self._forget_hints()
         if self._waiter is not None:
@@ -102,8 +106,9 @@ class Feed:
 
     def _forget_hints(self) -> None:
         """What they say, scans find out: until all of them are resolved."""
-        self._unsure = max(self._unsure, max(map(itemgetter(0), self._hints), default=self._unsure))
-        self._hints.clear()
+        self._unsure = max(self._unsure, self._hinted)
+        bury(self._hints)
+        self._hints = []
         self._scan_due = True
 
     def _is_mine(self, key: bytes) -> bool:
