@@ -16,6 +16,8 @@ from functools import cache
 from importlib.resources import files
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from shardforge.turns import each
+
 EXTENSION_OIDS: Final = range(14000, 16384)
 INFORMATION_OIDS: Final = range(13208, 13220)
 """The functions of the schema `information_schema`, which are a source of their own."""
@@ -206,7 +208,7 @@ class _Lazy(Generic[Row]):
 
     def of(self, source: str) -> Iterator[Row]:
         """The rows of an extension, by oid; "" for PostgreSQL's own."""
-        for oid in self._line:
+        for oid in each(self._line):  # the first time, each is parsed
             row = self.get(oid) if extension_of(oid) == source else None
             if row is not None:
                 yield row
