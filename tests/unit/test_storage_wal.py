@@ -1,5 +1,8 @@
 """The Raft log: what was synced is found again, and what was replaced or cut is not."""
 
+import os
+import queue
+import threading
 from pathlib import Path
 
 from shardforge.storage.wal import RaftLog
@@ -193,4 +196,27 @@ def test_a_large_entry_is_read_before_and_after_it_is_written(tmp_path: Path) ->
     log.close()
     log = RaftLog.open(tmp_path)
     assert log.read(2, 3) == [(2, 1, large)]
+    log.close()
+
+
+def test_a_cut_does_not_wait_until_the_space_is_free(tmp_path: Path, monkeypatch) -> None:
+    log = RaftLog.open(tmp_path, segment_size=1)
+    for index in range(1, 4):
+        log.append(entries(index, index + 1))
+        log.sync()
+    close, may_free, freed = os.close, threading.Event(), queue.Queue()
+
+    def close_slowly(descriptor: int) -> None:
+        last = os.fstat(descriptor).st_nlink == 0
+        waited = last and may_free.wait(30)
+        close(descriptor)
+        if last:
+            freed.put(waited)
+
+    monkeypatch.setattr(os, "close", close_slowly)
+    before = set(segments(tmp_path))
+    log.truncate_prefix(2)
+    gone = before - set(segments(tmp_path))
+    may_free.set()
+    assert [freed.get(timeout=30) for _ in gone] == [True, True]
     log.close()

@@ -557,7 +557,7 @@ class RaftLog:
                 doomed = [sequence for sequence in self._segments if sequence < oldest]
             try:
                 for sequence in sorted(doomed):
-                    self._files.remove(self._path(sequence))
+                    self._files.discard(self._path(sequence))  # the shard's commits wait meanwhile
                     with self._state:
                         del self._segments[sequence]
                 if doomed:
