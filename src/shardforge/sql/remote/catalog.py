@@ -15,6 +15,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.remote import messages
 from shardforge.sql.remote.messages import Define, Definition, Definitions, Encoded, Step
 from shardforge.sql.remote.transaction import Leader, RemoteCoordinator
+from shardforge.turns import each, in_turns
 from shardforge.txn.writes import WriteMemory
 
 
@@ -57,11 +58,13 @@ class RemoteCatalog(CatalogStore):
     async def catch_up(self, leader: Leader) -> None:
         """Take over what has changed at the leader."""
         found = messages.decode_definitions(await leader.ask(Step(Define(self.position))))
+        before = self.term, self.position
         if found.whole or found.position > self.position:  # else another session was faster
-            self._take(found)
+            changes: list[Change] = await in_turns(list, map(_change, each(found.changes)))
+            if (self.term, self.position) == before or (self.term == before[0] and found.position > self.position):
+                self._take(found, changes)
 
-    def _take(self, found: Definitions) -> None:
-        changes = [_change(known) for known in found.changes]
+    def _take(self, found: Definitions, changes: list[Change]) -> None:
         if found.whole:
             self.adopt([(kind, database, row) for kind, database, _, row in changes if row is not None])
         else:
