@@ -11,7 +11,8 @@ import pytest
 from shardforge.sql.execute.expressions import membership
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
-from shardforge.sql.types.values import keys_of
+from shardforge.sql.types.registry import type_by_oid
+from shardforge.sql.types.values import Array, keys_of
 from tests.inprocess import run, run_script, running_node, session_of
 
 GROWTH_MAX = 2.5
@@ -130,3 +131,21 @@ async def test_a_long_list_of_parameters_is_converted_once(monkeypatch: pytest.M
         assert [tuple(row) for row in rows] == [(199,)]
         assert made == [200]
         await session.finish_implicit()
+
+
+async def test_an_array_parameter_is_cast_once_for_all_rows() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        text = "SELECT count(*) FROM generate_series(1, 300) g WHERE g = ANY($1::int[])"
+        prepared = session.prepare(text, (type_by_oid(oids.INT2).array,))
+        found = []
+
+        async def count(array: Array | None) -> None:
+            rows, _ = await session.fetch_all(await session.run(prepared, [array]))
+            found.append(rows[0][0])
+
+        short, long = [await calls(count(Array(range(1, n + 1))), "shardforge.sql") for n in (100, 200)]
+        await count(None)
+        await session.finish_implicit()
+    assert found == [100, 200, 0]
+    assert long - short < 100 * 20, (short, long)
