@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from shardforge.errors import DatabaseError
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
 from tests.e2e.servers import ServerProcess, free_port
+from tests.e2e.waiting import until
 
 pytestmark = [
     pytest.mark.e2e,
@@ -78,13 +79,6 @@ def pgbench(server: ServerProcess, *arguments: str) -> subprocess.Popen[bytes]:
     where = ["-h", "127.0.0.1", "-p", str(server.port), "-U", "shardforge"]
     command = ["pgbench", *where, *arguments, "shardforge"]
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-
-
-def until(holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not holds():
-        assert time.monotonic() < deadline, "it does not come about"
-        time.sleep(0.1)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import asyncpg
@@ -14,6 +14,7 @@ import pytest
 import shardforge.client
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
 
@@ -41,13 +42,6 @@ def follower(server: ServerProcess, options: str = BOUNDED) -> Connection:
     made: Connection = psycopg.connect(server.dsn, autocommit=True, options=options, connect_timeout=5)
     assert made.info.parameter_status("in_hot_standby") == "on"
     return made
-
-
-def until(seen: Callable[[], object]) -> None:
-    """Return once a follower sees what it will see before long."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not seen():
-        assert time.monotonic() < deadline, "it is not seen"
 
 
 def exists(connection: Connection, table: str) -> bool:

@@ -20,6 +20,7 @@ from shardforge.errors import DatabaseError, Reaction
 from shardforge.testing import Cluster, cluster
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
 
@@ -35,13 +36,6 @@ def health(target: str) -> int:
     with grpc.insecure_channel(target) as channel:
         stub = health_pb2_grpc.HealthStub(channel)
         return int(stub.Check(health_pb2.HealthCheckRequest(), timeout=5).status)
-
-
-def until(holds: Callable[[], object]) -> None:
-    """Return once a condition holds, which may fail meanwhile."""
-    deadline = time.monotonic() + SETTLE_SECONDS_MAX
-    while not holds():
-        assert time.monotonic() < deadline, "it does not come about"
 
 
 def again(work: Callable[[], Any]) -> Any:

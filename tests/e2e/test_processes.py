@@ -5,11 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from threading import Thread
-from typing import Any
 
 import psycopg
 import pytest
@@ -17,6 +15,7 @@ import pytest
 from shardforge.cli.cluster import ask_status
 from shardforge.errors import DatabaseError
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 from tests.peers import Authority
 
 pytestmark = pytest.mark.e2e
@@ -40,15 +39,6 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]
         children = processes(made) if made.process is not None else {}
         made.kill()
         until(lambda: not any(map(runs, children.values())))
-
-
-def until(holds: Callable[[], Any]) -> Any:
-    """What a condition gives once it holds."""
-    deadline = time.monotonic() + SECONDS_MAX
-    while not (found := holds()):
-        assert time.monotonic() < deadline, "it never came to it"
-        time.sleep(0.02)
-    return found
 
 
 def processes(machine: ServerProcess) -> dict[int, int]:
