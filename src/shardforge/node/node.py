@@ -316,6 +316,8 @@ class Node:
         assert self.host is not None, "running"
         assert self.server is not None, "running"
         self.host.kill()
+        for connection in [one for one in self.server.connections if one.origin is not None]:
+            connection.abort()  # a last word would end the sessions of other nodes' clients
         await self.server.drain(0)
         if self._tcp is not None:
             await self._tcp.close()
