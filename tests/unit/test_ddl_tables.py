@@ -259,7 +259,6 @@ async def test_like_copies_what_is_asked_for(bench: Bench):
 @given_by(on_bench)
 async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
     await bench.run("CREATE SCHEMA s; CREATE TABLE s.t (a int PRIMARY KEY); CREATE ROLE bob PASSWORD 'x'")
-    await bench.run("CREATE TEMP TABLE gone (a int)")
     reopened = type(bench.store)(bench.store.coordinator)
     await reopened.load()
     again = reopened.current("shardforge")
@@ -268,7 +267,6 @@ async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
     assert bob is not None
     assert bob.verifier is not None
     assert bob.verifier.startswith("SCRAM-SHA-256$4096:")
-    assert not [t for t in again.tables() if t.name == "gone"]
 
 
 @pytest.mark.parametrize("name", ["A b", 'q"uote', "select", "é"])

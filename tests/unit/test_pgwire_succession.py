@@ -146,15 +146,25 @@ async def test_a_statement_that_waits_for_a_lock_is_to_be_retried() -> None:
         await blocker.close()
 
 
-async def test_a_session_with_what_only_its_leader_knows_ends() -> None:
+async def test_a_session_that_listens_ends() -> None:
     async with with_client() as (node, client):
-        for statement in ("LISTEN news", "CREATE TEMP TABLE mine (id int)", "SELECT pg_advisory_lock(1)"):
-            await client.execute(statement)
-            await lead_anew(node)
-            await until(client.is_closed)
-            host, port = node.address
-            client = await asyncpg.connect(host=host, port=port, user="shardforge", database="shardforge")
-        await client.close()
+        await client.execute("LISTEN news")
+        await lead_anew(node)
+        await until(client.is_closed)
+
+
+async def test_a_client_keeps_what_it_has_when_its_own_node_leads_again() -> None:
+    async with with_client() as (node, client):
+        await client.execute("CREATE TEMP TABLE t AS SELECT 5 AS v; SELECT pg_advisory_lock(1)")
+        await client.execute("PREPARE mine AS SELECT v FROM t")
+        for _ in range(2):
+            assert node.serving is not None
+            leading, before = node.serving.leading, node.instance
+            await leading.give_way(node.id, 0)
+            leading.resume()
+            assert await client.fetchval("EXECUTE mine") == 5
+            assert await client.fetchval("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == 1
+            assert node.instance is not before
 
 
 def test_a_batch_is_answered_as_a_whole_or_fails() -> None:

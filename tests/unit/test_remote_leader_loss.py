@@ -14,6 +14,7 @@ from shardforge.ids import NodeId
 from shardforge.server.pgwire import journal
 from shardforge.server.sessions import TermEndedError
 from shardforge.server.steps import GRANT, STEP
+from shardforge.sql.catalog.codec import ADVISORY_RECORD
 from tests.pairs import Pair, pair
 from tests.peers import until
 from tests.unit.test_remote_sessions import STATEMENTS, TABLE, ready, told
@@ -351,6 +352,25 @@ async def test_a_statement_that_timed_out_is_not_replayed() -> None:
         await both.lose_leader()
         with pytest.raises(asyncpg.SerializationError):
             await client.execute("SELECT 1")
+
+
+@pytest.mark.parametrize("statement", ["SELECT pg_advisory_lock(1)", "CREATE TEMP TABLE mine (a int)"])
+async def test_a_session_that_its_leader_has_given_up_does_not_go_on_without_what_it_had(statement: str) -> None:
+    async with pair() as both:
+        client, other = await ready(both), await both.connect_to_leader()
+        await client.execute(statement)
+        await both.lose_leader()
+        await until(client.is_closed)
+        await other.execute("SELECT pg_advisory_lock(1)")
+
+
+async def test_a_client_that_leaves_frees_its_advisory_locks_without_a_record() -> None:
+    async with pair() as both:
+        client, other = await ready(both), await both.connect_to_leader()
+        await client.execute("SELECT pg_advisory_lock(1)")
+        client.terminate()
+        await other.execute("SELECT pg_advisory_lock(1)")
+        assert await both.node.instance.store.coordinator.read_latest(ADVISORY_RECORD) is None
 
 
 async def test_a_session_that_listens_ends_with_its_leader() -> None:

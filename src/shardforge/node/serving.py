@@ -16,7 +16,7 @@ from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
 from shardforge.cluster.plan import Settings
 from shardforge.config import Config
-from shardforge.errors import TransactionError
+from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.commit_outcomes import CommitOutcomes
@@ -30,7 +30,7 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.supervisor import Founders, Supervisor
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock
-from shardforge.server.sessions import TermEndedError
+from shardforge.server.sessions import SERVING_SECONDS, TermEndedError
 from shardforge.shard.host import Host
 from shardforge.shard.remote.service import ShardService
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
@@ -53,6 +53,8 @@ DEFINED: Final = Method("catalog.defined", tuple[int, int], NOTHING, seconds=1.0
 """Tells a node that has a copy of the catalog which leadership's has reached which position."""
 RECALL: Final = Method("table.recall", int, NOTHING, seconds=2.0)
 """Ends the loans of a table to a node's sessions (`sql.catalog.loans`)."""
+ROLL_CALL: Final = Method("session.roll_call", int, NOTHING, seconds=SERVING_SECONDS)
+"""Answered when a node's sessions have made their claims in a serving term (`sql.session.claims`)."""
 
 
 class Sessions(Protocol):
@@ -71,6 +73,10 @@ class Sessions(Protocol):
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
         """End those of another instance: readers of the past."""
+        ...
+
+    async def claims_made(self, term: int) -> None:
+        """Return when no client has anything to claim in a serving term."""
         ...
 
 
@@ -109,8 +115,10 @@ class Serving:
         self._giving_way: asyncio.Task[None] | None = None
         self._beside: list[asyncio.Task[None]] = []
         """Work that ends with the controller."""
+        self._has_served = False
         peering.calls.answer(DEFINED, self._on_defined)
         peering.calls.answer(RECALL, self._on_recall)
+        peering.calls.answer(ROLL_CALL, sessions.claims_made)
         self.following = Following(
             config,
             host,
@@ -155,7 +163,23 @@ class Serving:
             logs.set_level,
             self._started_us,
             self._neighbours(),
+            claimed=self._has_served or len(self._nodes()) > 1,
         )
+
+    def _nodes(self) -> list[NodeId]:
+        """All that this one knows of, itself included."""
+        members = self._host.meta.members
+        known = (self._host.node, *members.voters, *members.learners, *dict(self._peering.book.nodes))
+        return sorted({NodeId(node) for node in known})
+
+    async def _call_roll(self, serving_term: ServingTerm) -> None:
+        async def ask(node: NodeId) -> None:
+            try:
+                await self._peering.calls.to(node, ROLL_CALL, serving_term.instance.catalog.term)
+            except DatabaseError as error:
+                log.debug("node %d does not answer the roll call: %s", node, error)
+
+        await serving_term.call_roll(asyncio.gather(*map(ask, self._nodes())))
 
     def _neighbours(self) -> NeighboursOf:
         peering = self._peering
@@ -212,12 +236,15 @@ class Serving:
                 self._yield_to,
             )
             supervisor.start()
+            self._has_served = True
             self._beside = [
+                asyncio.create_task(self._call_roll(serving_term), name="roll call"),
                 asyncio.create_task(LocalCluster(serving_term.instance).cancel_abandoned(), name="abandoned restores"),
                 asyncio.create_task(tell_unreadable(self._host, serving_term.instance, self._clock), name="unreadable"),
             ]
 
     async def _ends(self, serving_term: ServingTerm) -> None:
+        serving_term.instance.claims.ended = True
         supervisor, self._supervisor = self._supervisor, None
         if supervisor is not None:
             await supervisor.stop()

@@ -23,6 +23,8 @@ from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.remote.replicas import Outcomes, Replicas
+from shardforge.sql.remote.session import RemoteSession
+from shardforge.sql.session.belongings import belongings_of
 from shardforge.sql.session.identity import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.parameters import normalized
@@ -121,6 +123,8 @@ class Sessions:
         """Those of transactions that are held here and run on other nodes."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
+        self.claimants: set[asyncio.Future[None]] = set()
+        """One for each client that is on its way to the next leader with a claim; done when it is there."""
         self.serving_seconds = SERVING_SECONDS
         self._waiting: list[asyncio.Future[None]] = []
         self._login_key = b""
@@ -209,10 +213,11 @@ class Sessions:
         host: str,
         given: Mapping[str, str],
         secret: bytes = b"",
+        schema: int = 0,
     ) -> Session:
         """A session for a user who has proved to be one. `given`: the settings that the client asks for.
 
-        Raises DatabaseError when there can be none.
+        `schema`: the temporary one that the client had at its last leader. Raises DatabaseError when there can be none.
         """
         if role is None or not role.login:
             why = f'role "{user}" does not exist' if role is None else f'role "{user}" is not permitted to log in'
@@ -240,7 +245,10 @@ class Sessions:
             settings.set(name, value)
         settings.end_transaction(committed=True)
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
-        session = Session(instance, user=user, database=database, secret=secret, client=host, settings=settings)
+        number = instance.claims.adopt(schema, database)
+        session = Session(
+            instance, user=user, database=database, secret=secret, client=host, settings=settings, process_id=number
+        )
         if as_role != NO_ROLE:
             _become(session, as_role)
         return session
@@ -296,6 +304,16 @@ class Sessions:
         if closing:
             await asyncio.wait(closing)
 
+    async def claims_made(self, term: int) -> None:
+        """Return when no client has anything to claim in a serving term, or after a while."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.serving_seconds
+        while loop.time() < deadline:
+            leaving = [client.closed for session, client in self.clients.items() if _has_claims(session, term)]
+            if not leaving and not self.claimants:
+                return
+            await asyncio.wait([*leaving, *self.claimants], timeout=deadline - loop.time())
+
     def _clients_of(self, instance: Instance) -> list[Client]:
         return [client for session, client in self.clients.items() if session.instance is instance]
 
@@ -336,6 +354,16 @@ class Sessions:
         else:
             client.interrupt(_cancelled())
         return True
+
+
+def _has_claims(session: Session, term: int) -> bool:
+    """Whether a client of this node has something that an earlier serving term than this one holds for it."""
+    if isinstance(session, RemoteSession):
+        return session.term < term and session.belongings.has_claims
+    if session.client_node is not None or session.instance.catalog.term >= term:
+        return False
+    belongings = belongings_of(session)
+    return belongings is not None and belongings.has_claims
 
 
 def _become(session: Session, role: str) -> None:

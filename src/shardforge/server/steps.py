@@ -19,11 +19,11 @@ from shardforge.sql.remote.service import TransactionService, cancelled_step, en
 from shardforge.turns import DeclinedError, tried
 
 STEP: Final = "session.step"
-"""Takes a step of the session whose process id comes first."""
+"""Takes a step of the session whose number comes first (`News.number`)."""
 GIVE_UP: Final = "session.give_up"
 """Cancels the step that a session takes now; answered with what became of it."""
 GRANT: Final = "session.grant"
-"""Lets a session commit: its process id, and the number of the commit."""
+"""Lets a session commit: its own number, and that of the commit."""
 USE: Final = "session.use"
 """Locks tables that a session has used while they were lent, whatever step it takes meanwhile."""
 CANCEL: Final = "session.cancel"
@@ -39,13 +39,13 @@ class Steps:
         self._answers: dict[TransactionService, bytes | asyncio.Future[bytes]] = {}
         """To the last step of each session."""
 
-    def add(self, node: NodeId, process_id: int, service: TransactionService) -> None:
+    def add(self, node: NodeId, number: int, service: TransactionService) -> None:
         """A node runs the statements of a session."""
-        self._services[node, process_id.to_bytes(ID_BYTES, "big")] = service
+        self._services[node, number.to_bytes(ID_BYTES, "big")] = service
 
-    async def remove(self, node: NodeId, process_id: int) -> None:
+    async def remove(self, node: NodeId, number: int) -> None:
         """It does not any more: what it has asked for is given up."""
-        service = self._services.pop((node, process_id.to_bytes(ID_BYTES, "big")), None)
+        service = self._services.pop((node, number.to_bytes(ID_BYTES, "big")), None)
         if service is None:
             return
         answer = self._answers.pop(service, None)

@@ -102,19 +102,36 @@ class Client:
             node = self.random.choice(others)
             kept = node, node.connect()
         node, driver = kept
+        answer = await self._over(node, driver, work, seconds)
+        if driver.idle and self.random.random() < KEPT:
+            self._kept.append(kept)
+        else:
+            driver.close()
+        return answer
 
+    async def visit(self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
+        """Run `work` over a new connection to any node, and close it."""
+        await asyncio.sleep(self._world.delay())
+        node = self.random.choice(self._nodes)
+        if not node.running:
+            return Answer("refused")
+        driver = node.connect()
+        answer = await self._over(node, driver, work, seconds)
+        driver.close()
+        for counted in (answer.outcome, "remote") if answer.ok else (answer.outcome,):
+            self.answers[counted] = self.answers.get(counted, 0) + 1
+        return answer
+
+    async def _over(
+        self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float
+    ) -> Answer[T]:
         async def run() -> T:
             await self._world.while_paused(node.id)
             if not driver.idle:
                 await driver.log_in()
             return await work(cast("Session", driver))  # workloads ask for nothing else
 
-        answer = await self._outcome(asyncio.create_task(run()), seconds)
-        if driver.idle and self.random.random() < KEPT:
-            self._kept.append(kept)
-        else:
-            driver.close()
-        return answer
+        return await self._outcome(asyncio.create_task(run()), seconds)
 
     async def ask(self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
         """What `work` gives on a node that serves. Raises what it raises, and NetworkError when no answer comes."""

@@ -52,6 +52,10 @@ class SimSessions:
         """End the readers of the past."""
         await _cancelled(self._readers)
 
+    async def claims_made(self, term: int) -> None:
+        """Return when no client has anything to claim in a serving term."""
+        await self.connected.claims_made(term)
+
     async def end(self) -> None:
         """End all: the node is gone."""
         await _cancelled(self._clients)

@@ -22,6 +22,7 @@ from shardforge.sim.checkers import (
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.families import Families
 from shardforge.sim.followed import Followed
+from shardforge.sim.holders import Holders
 from shardforge.sim.ledger import Ledger
 from shardforge.sim.loads import Loads
 from shardforge.sim.queue import Queue
@@ -440,6 +441,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "tickets": Tickets,
     "families": Families,
     "ledger": Ledger,
+    "holders": Holders,
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")

@@ -32,6 +32,8 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     """Whether that node replays the session's transaction when the leader is lost, and gives permits for commits."""
     ticket: bytes = b""
     """From the leader that the client has proved its password to. It counts where `proven` is not believed."""
+    schema: int = 0
+    """The oid of the temporary schema that the client had at its last leader."""
 
 
 GRPC = b"PRI"

@@ -60,6 +60,11 @@ class Asides:
         if news:
             self._say(NEWS, news)
 
+    def belongings(self) -> None:
+        """Tell what the session has now: its client hears of it amid a batch."""
+        self._service.note_belongings()
+        self.news()
+
     def ignored(self) -> None:
         """Tell that a message gets no ReadyForQuery."""
         if self._replays:

@@ -46,6 +46,7 @@ async def session_anew(
     known = msgspec.structs.replace(news, process_id=process_id, secret=secret)
     with upstream.closed_on_error():
         session = await remote.begin(sessions, upstream, known, origin.host)
+    session.leader_process_id = news.process_id
     return session, Attachment(forwarding, origin, upstream)
 
 

@@ -372,7 +372,8 @@ class Connection(asyncio.Protocol):
             return None
         estate = await conversation.leave()
         self._forget_session()
-        if estate.journal.empty:  # while the client wants nothing, nobody has to lead
+        # While the client wants nothing and has nothing to lose, nobody has to lead.
+        if estate.journal.empty and not estate.claim.belongings.has_claims:
             kind, body = await self.next_message()
             if kind == TERMINATE:
                 return None

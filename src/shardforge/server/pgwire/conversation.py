@@ -22,13 +22,12 @@ from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, Ou
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
-from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.startup import Closed
 from shardforge.server.pgwire.statement_timer import StatementTimer
-from shardforge.server.pgwire.succession import Estate, has_begun
+from shardforge.server.pgwire.succession import Estate, has_begun, own_estate
 from shardforge.server.sessions import TermEndedError
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
@@ -76,7 +75,7 @@ class Conversation:
             self._service = TransactionService(self.session, node, connection.abort, self._step_ended)
             self._asides = Asides(self.session, self._service, self.output, replays=origin.replays)
             self._asides.ticket(greeting.ticket)
-            connection.sessions.steps.add(node, self.session.process_id, self._service)
+            connection.sessions.steps.add(node, self._service.number, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
         self._delivery = Delivery(connection, self.session, self.output)
@@ -138,6 +137,7 @@ class Conversation:
                     self._ignored()
                 continue
             if kind == TERMINATE:
+                self.session.client_node = None  # it claims nothing at another leader
                 output.send_due()
                 return
             self._taken(kind, body)
@@ -264,18 +264,9 @@ class Conversation:
 
     async def leave(self) -> Estate:
         """End the session; what the next one has to know."""
-        session, skipping = self.session, self._skipping
-        status = session.status
-        lost = not skipping and status != "E" and not self.at_rest
+        lost = not self._skipping and self.session.status != "E" and not self.at_rest
         self.output.flush()
-        statements = {name.encode(): frontend.parse_body(name, "", ()) for name in self._extended.empty}
-        for name, prepared in session.prepared.items():
-            statements[name.encode()] = frontend.parse_body(name, prepared.text, prepared.declared_types)
-        await self.close()
-        session.settings.end_transaction(committed=False)
-        return Estate(
-            session.settings.values(), Journal(statements, status, skipping=skipping), status, skipping, lost=lost
-        )
+        return await own_estate(self.session, self._extended.empty, self.close, skipping=self._skipping, lost=lost)
 
     def cancel_at_other_node(self) -> None:
         """Cancel what another node does for the client: here, the one that it is connected to."""
@@ -533,6 +524,8 @@ class Conversation:
         return True
 
     def _flush(self, _: bytes) -> bool:
+        if self._asides is not None:
+            self._asides.belongings()
         self.output.mark_due()
         return True
 
@@ -584,5 +577,5 @@ class Conversation:
         node = self._connection.origin_node
         if self._service is not None and node is not None:
             self._service.close()
-            await self._connection.sessions.steps.remove(node, self.session.process_id)
+            await self._connection.sessions.steps.remove(node, self._service.number)
         await followed_by(self.session.close(), self._extended.end_transaction)

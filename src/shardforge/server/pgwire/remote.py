@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -157,7 +158,7 @@ class RemoteConversation(Conversation):
     def _told_ready(self, status: str) -> None:
         self._journal.ready(status, self.output.queued)
         if status == "I":
-            self.session.draws.recorded.clear()
+            self._remote.forget_replay()
 
     def ignored_there(self) -> None:
         """A Sync or a Query gets no ReadyForQuery."""
@@ -201,18 +202,21 @@ class RemoteConversation(Conversation):
             raise Closed
         status = journal.status if self._passing else session.status
         known = await replay.settle(session, journal, self.output, self._granted)
+        claim = replay.claimed(session, journal)
         if self._lost_before or not (upstream.replays or journal.empty):
             known = not self._passing
             journal.spoil()
         debt = journal.owed(status if self._granted is None else "I")
         estate = await replay.replayed(session, journal, debt)
         if estate is None:
+            if journal.changes_belongings:
+                raise ended()  # some of that change would outlast a transaction that has failed
             self.output.journal = None
             for kind, body in reversed(list(journal.messages)[debt.messages :]):
                 self._connection.put_back(kind, body)  # they came during the replay
             estate = replay.given_up(session, self.output, debt, known=known)
         await self.close()
-        return estate
+        return replace(estate, claim=claim)
 
     @property
     def at_rest(self) -> bool:
@@ -497,7 +501,7 @@ class RemoteConversation(Conversation):
         # A COMMIT must not be replayed. One that is answered at once, amid a batch, has had nothing to commit.
         if begun and not self._batch and self.session.open_transaction is None and not self.session.in_block:
             self._journal.ended(self.output.queued)
-            self.session.draws.recorded.clear()
+            self._remote.forget_replay()
 
     def _next_runs(self, prepared: Prepared) -> Iterator[Sequence[Any]]:
         """The parameters with which the client runs the same statement again and again, before it does anything else.
@@ -533,6 +537,8 @@ class RemoteConversation(Conversation):
     async def close(self) -> None:
         """The connection ends: so does the leader's session."""
         await super().close()
+        if self._remote.belongings.locks and not self._passing:
+            self._upstream.pass_on(TERMINATE, b"")  # else the leader stores that they are lost before it frees them
         self._upstream.close()
 
 

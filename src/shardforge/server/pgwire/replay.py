@@ -15,6 +15,7 @@ from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.succession import Estate
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import ended, lost_transaction
+from shardforge.sql.session.belongings import Claim
 
 PAUSE_SECONDS: Final = 0.02
 """Before a second replay, and twice as long before each further one: a leader takes clients until it knows its loss."""
@@ -40,7 +41,7 @@ async def settle(session: RemoteSession, journal: Journal, output: Output, grant
     if granted is not None and happened and granted.rest is not None:
         known = True
         session.end_settings(committed=True)
-        session.draws.recorded.clear()
+        session.forget_replay()
         output.add(granted.rest)
         output.ready("I")
         journal.ready("I", output.queued)
@@ -52,6 +53,19 @@ async def settle(session: RemoteSession, journal: Journal, output: Output, grant
     output.flush()
     session.end_settings(committed=False)
     return known
+
+
+def claimed(session: RemoteSession, journal: Journal) -> Claim:
+    """What the next session begins with: what this one had before the transaction.
+
+    Raises DatabaseError where the transaction has taken or released a lock of the session: a replay could not show
+    that nobody else has had it meanwhile.
+    """
+    kept = session.kept
+    if kept.locks != session.belongings.locks:
+        raise ended()
+    journal.changes_belongings |= kept != session.belongings
+    return Claim(kept, session.term, session.leader_process_id)
 
 
 async def replayed(session: RemoteSession, journal: Journal, debt: Debt) -> Estate | None:

@@ -139,7 +139,8 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str],
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
     given = dict(given_settings(parameters))
-    session = sessions.begin(instance, role, user, database, host, given, secret)
+    schema = 0 if connection.origin is None else connection.origin.schema
+    session = sessions.begin(instance, role, user, database, host, given, secret, schema)
     connection.start_queries()
     sessions.telemetry.connections_total += 1
     return Greeting(user, database, host, session, ticket=ticket)

@@ -7,9 +7,9 @@ it is lost, which the client is told once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -17,13 +17,14 @@ import msgspec
 from shardforge.endings import undone_by
 from shardforge.errors import ConsensusError
 from shardforge.server.pgwire.attachment import session_anew
+from shardforge.server.pgwire.frontend import parse_body
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.startup import Greeting
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.functions.draws import Draw
-from shardforge.sql.remote.service import is_tied
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError
+from shardforge.sql.session.belongings import Claim, belongings_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
@@ -50,13 +51,15 @@ class Estate:
     draws: Sequence[Draw] = ()
     began_us: int = 0
     """Of the transaction that is replayed (`Draws`)."""
+    claim: Claim = field(default_factory=Claim)
+    """What the session had before that transaction, or else in the end."""
 
 
 def may_go_on(session: Session) -> bool:
     """Whether a client can have another session, at another leader, in place of this one."""
     if session.instance.reads_past or session.settings.client_encoding != UTF8:
         return False
-    return not is_tied(session)
+    return belongings_of(session) is not None
 
 
 def has_begun(session: Session) -> bool:
@@ -65,19 +68,44 @@ def has_begun(session: Session) -> bool:
     return started or bool(session.settings.mark() or session.savepoints or session.cursors)
 
 
+async def own_estate(
+    session: Session, empty: Iterable[str], close: Callable[[], Awaitable[None]], *, skipping: bool, lost: bool
+) -> Estate:
+    """`close` a session that this node holds for a client of its own. `empty`: names of statements without a text."""
+    statements = {name.encode(): parse_body(name, "", ()) for name in empty}
+    for name, prepared in session.prepared.items():
+        if not prepared.by_sql:
+            statements[name.encode()] = parse_body(name, prepared.text, prepared.declared_types)
+    belongings = belongings_of(session, committed=True)
+    assert belongings is not None, "`may_go_on`"
+    status, claim = session.status, Claim(belongings, session.instance.catalog.term, session.process_id)
+    await close()
+    session.settings.end_transaction(committed=False)
+    journal = Journal(statements, status, skipping=skipping)
+    return Estate(session.settings.values(), journal, status, skipping, lost=lost, claim=claim)
+
+
 async def successor(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
     """The client's session at the present leader. Raises DatabaseError."""
-    for _ in range(LEADERS_MAX - 1):
-        with suppress(LeaderLostError):  # this one has just ceased to lead, too
-            return await _logged_in(connection, before, estate)
-    return await _logged_in(connection, before, estate)
+    claimants, there = connection.sessions.claimants, connection.loop.create_future()
+    if estate.claim.belongings.has_claims:
+        claimants.add(there)
+    try:
+        for _ in range(LEADERS_MAX - 1):
+            with suppress(LeaderLostError):  # this one has just ceased to lead, too
+                return await _logged_in(connection, before, estate)
+        return await _logged_in(connection, before, estate)
+    finally:
+        claimants.discard(there)
+        there.set_result(None)
 
 
 async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
     forwarding, origin = connection.forwarding, before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
-    ended, ticketed = before.session, msgspec.structs.replace(origin, ticket=before.ticket)
+    ended = before.session
+    ticketed = msgspec.structs.replace(origin, ticket=before.ticket, schema=estate.claim.belongings.schema)
     session, attachment = await session_anew(connection.sessions, forwarding, ticketed, ended.process_id, ended.secret)
     with attachment.upstream.closed_on_error():
         await undone_by(_resume(session, attachment.upstream, estate), session.close)
@@ -88,4 +116,11 @@ async def _resume(session: RemoteSession, upstream: Upstream, estate: Estate) ->
     if not estate.journal.empty and not upstream.replays:
         raise ConsensusError("the node that leads now is of an earlier version", "57P01", hint="Connect again.")
     session.status = estate.status
-    await session.resume(estate.settings, estate.draws, estate.began_us)
+    await session.resume(estate.settings, estate.draws, estate.began_us, estate.claim)
+    if session.belongings != estate.claim.belongings:
+        raise ConsensusError(
+            "terminating connection because it has lost advisory locks, temporary tables or prepared statements",
+            "57P01",
+            detail="The connection to the node that leads the cluster was broken.",
+            hint="Connect again.",
+        )

@@ -314,7 +314,7 @@ class Upstream(asyncio.Protocol):
 
     def _number(self) -> bytes:
         assert self.news is not None, "logged in"
-        return self.news.process_id.to_bytes(ID_BYTES, "big")
+        return (self.news.number or self.news.process_id).to_bytes(ID_BYTES, "big")
 
     def tell(self, step: Step) -> None:
         """A step whose answer nobody waits for."""

@@ -176,10 +176,7 @@ class CatalogStore:
         return catalog
 
     async def load(self) -> None:
-        """Read the catalog, or write the first one into an empty meta shard.
-
-        Temporary tables of a process that is gone are dropped here.
-        """
+        """Read the catalog, or write the first one into an empty meta shard."""
         descriptors = await self.read_all()
         if META_SHARD in self.coordinator.frozen:
             await self._load_what_is_left(descriptors)
@@ -187,11 +184,6 @@ class CatalogStore:
         if not descriptors:
             await self._bootstrap()
             descriptors = await self.read_all()
-        temporary = {d.id for _, _, d in descriptors if isinstance(d, Schema) and d.temporary_session}
-        leftovers = [d for d in descriptors if d[2].id in temporary or getattr(d[2], "schema_id", 0) in temporary]
-        if leftovers:
-            await self._drop_leftovers(leftovers)
-            descriptors = [d for d in descriptors if d not in leftovers]
         self.adopt(await self._check_roles(await self._add_templates(descriptors)))
 
     async def _load_what_is_left(self, descriptors: list[tuple[str, int, Descriptor]]) -> None:
@@ -284,17 +276,6 @@ class CatalogStore:
             (kind, database, roles.get(found.id, found) if isinstance(found, Role) else found)
             for kind, database, found in descriptors
         ]
-
-    async def _drop_leftovers(self, leftovers: Iterable[tuple[str, int, Descriptor]]) -> None:
-        writes: dict[bytes, bytes | None] = {}
-        for kind, database_id, descriptor in leftovers:
-            writes[codec.descriptor_key(kind, database_id, descriptor.id)] = None
-            if isinstance(descriptor, Table):
-                dropped = codec.Dropped(descriptor)
-                writes[codec.dropped_key(descriptor.storage_id)] = codec.encode(dropped)
-            for key in names_of(database_id, descriptor):
-                writes[key] = None
-        await transact(self.coordinator, lambda transaction: put_locked(transaction, writes))
 
     async def purge_dropped(self, pause: Callable[[], Awaitable[None]] = _at_once) -> int:
         """Remove stored rows that nothing names any more; call it now and then. Returns how many keys went."""

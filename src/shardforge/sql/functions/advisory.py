@@ -25,7 +25,10 @@ def _number(parts: tuple[int, ...]) -> tuple[int, int, int]:
 
 def _take(context: EvalContext, number: tuple[int, int, int], *, shared: bool, transactional: bool) -> bool:
     """Try to take a lock, once this node is known to be the one that grants them."""
-    coordinator = context.session.instance.store.coordinator
+    instance = context.session.instance
+    if not instance.claims.grants:
+        raise MustWaitError(instance.claims.settle)
+    coordinator = instance.store.coordinator
     if not coordinator.serves():
         raise MustWaitError(coordinator.wait_serving)
     return bool(context.session.advisory.try_acquire(number, shared=shared, transactional=transactional))

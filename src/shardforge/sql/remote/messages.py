@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from shardforge.copies import PIECE
+from shardforge.sql.session.belongings import Belongings, Claim
 
 Encoded: TypeAlias = bytes | memoryview
 
@@ -108,12 +109,16 @@ class Fail(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Have the settings of a session whose last leader was lost. Answered with `True`."""
+    """Have the settings and the belongings of a session whose last leader was lost.
+
+    Answered with the `Belongings` that it has then; with `True` by a leader that knows none.
+    """
 
     settings: dict[str, str]
     draws: Sequence[tuple[int, int | bytes]] = ()
     """Of the transaction that is replayed next (`Draws`)."""
     began_us: int = 0
+    claim: Claim = Claim()
 
 
 class Borrow(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -209,7 +214,7 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     open: bool
     """Whether the client's node may run statements now."""
     tied: bool
-    """Whether the session has what only this leader knows: temporary tables, say, or channels that it listens to."""
+    """Whether the session has more than settings. Without `belongings` it ends with this leader then."""
     wrote: bool = True
     """Whether the transaction has writes that the client's node does not have."""
     numbers: bool = False
@@ -222,6 +227,9 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     """See `Settings.pending`."""
     draws: Sequence[tuple[int, int | bytes]] = ()
     """What statements that ran at the leader have drawn since the last news."""
+    belongings: Belongings | None = None
+    number: int = 0
+    """What the session's steps begin with; 0: its process id."""
 
 
 class Permit(msgspec.Struct, frozen=True, array_like=True):
@@ -257,6 +265,7 @@ def unpack_answer(data: bytes) -> tuple[bytes, Encoded]:
 encode = msgspec.msgpack.Encoder().encode
 decode_news = msgspec.msgpack.Decoder(News).decode
 decode_permit = msgspec.msgpack.Decoder(Permit).decode
+decode_resumed = msgspec.msgpack.Decoder(Belongings | bool | None).decode
 decode_numbers = msgspec.msgpack.Decoder(Numbers).decode
 decode_definitions = msgspec.msgpack.Decoder(Definitions).decode
 

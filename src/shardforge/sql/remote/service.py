@@ -46,7 +46,7 @@ from shardforge.sql.remote.messages import (
     Step,
     encode,
 )
-from shardforge.sql.session import temporary
+from shardforge.sql.session.belongings import NOTHING, Belongings, belongings_of, restore
 from shardforge.sql.session.cursors import settle, unsettled
 from shardforge.sql.session.session import Session
 from shardforge.turns import in_turns, paced
@@ -95,13 +95,17 @@ class TransactionService:
         self._scan = 0
         self._settings: dict[str, str] = {}
         """As the other node has them."""
-        self._tied = False
+        self.number = session.process_id
+        """What its steps begin with."""
+        if session.process_id in session.instance.claims.numbers:  # a step for its last session may still come
+            self.number = session.instance.take_process_id()
+        self._belongings: Belongings | None = NOTHING
         self._wrote = False
         """Whether the transaction had writes that the other node lacks, after the last statement that ran here."""
         self._taken: tuple[WriteBuffer | None, int] = (None, 0)
         """The transaction's writes when the other node had all of them, and how often they had changed."""
-        self._told: tuple[int, bool, bool, bool] = (-1, False, False, False)
-        """The settings' version, and the truth values of the last `News`."""
+        self._told: tuple[int, bool, bool, Belongings | None] = (-1, False, False, NOTHING)
+        """Of the last `News`: the settings' version, `open`, `wrote` and the belongings."""
         self._began_us = 0
         """When the block began, if the other node knows that."""
 
@@ -116,13 +120,13 @@ class TransactionService:
         """What has changed of the session since the last time; empty when nothing has. `ran`: a statement did, here."""
         session = self._session
         if ran:
-            self._tied = is_tied(session)
+            self.note_belongings()
             self._wrote = self._has_written()
             session.draws.began_us = 0  # a block has it by now
         settings = session.settings
         began_us = session.transaction_us if session.in_block else 0
         known_us, self._began_us = self._began_us, began_us
-        now = settings.version, _is_open(session), self._tied, self._wrote
+        now = settings.version, _is_open(session), self._wrote, self._belongings
         draws = session.draws.recorded
         if now == self._told and began_us in (0, known_us) and not draws:
             return b""
@@ -143,14 +147,22 @@ class TransactionService:
                 session.database,
                 changed,
                 began_us,
-                *now[1:],
+                open=now[1],
+                tied=self._belongings != NOTHING,
+                wrote=self._wrote,
                 numbers=True,
                 position=catalog.position,
                 permits=session.client_node is not None,
                 pending=settings.pending(),
                 draws=draws,
+                belongings=self._belongings,
+                number=self.number,
             )
         )
+
+    def note_belongings(self) -> None:
+        """Let the next news tell what the session has now."""
+        self._belongings = belongings_of(self._session)
 
     def _has_written(self) -> bool:
         """Whether the transaction has other writes than the other node has."""
@@ -168,9 +180,12 @@ class TransactionService:
         `ending`: the session is about to end with this node's serving term.
         """
         session = self._session
-        if error.sqlstate not in _OF_LOST_LEADERSHIP or session.client_node is None or is_tied(session):
+        if error.sqlstate not in _OF_LOST_LEADERSHIP or session.client_node is None:
             return False
-        return ending or not session.coordinator.serves()
+        belongings = belongings_of(session)
+        if belongings is None:
+            return False
+        return ending or not (belongings.has_claims or session.coordinator.serves())  # its serving term may go on
 
     # ---- what it asks ----------------------------------------------------------------------------
 
@@ -247,7 +262,9 @@ class TransactionService:
         if isinstance(request, Resume):
             self._session.settings.resume(request.settings)
             self._session.draws.replay(request.draws, request.began_us)
-            return encode(True)
+            await in_turns(restore, self._session, request.claim)
+            self.note_belongings()
+            return encode(self._belongings)
         if isinstance(request, Draw):
             if not self._is_current(step.position):
                 return STALE
@@ -468,17 +485,6 @@ def _is_open(session: Session) -> bool:
     settings = session.settings
     timed = settings.idle_timeout_ms or settings.idle_in_transaction_timeout_ms
     return session.overlay is None and not settings.as_of and not timed
-
-
-def is_tied(session: Session) -> bool:
-    """Whether the session has what only this leader knows."""
-    return bool(
-        session.channels.wanted
-        or session.advisory.outlast_transaction
-        or any(cursor.hold for cursor in session.cursors.values())
-        or temporary.schema_of(session)
-        or any(prepared.by_sql for prepared in session.prepared.values())
-    )
 
 
 def _definition(kind: str, database: int, oid: int, descriptor: Descriptor | None) -> Definition:

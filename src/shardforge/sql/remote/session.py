@@ -17,7 +17,7 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.functions.draws import DRAWS_MAX, Draw
 from shardforge.sql.remote.catalog import RemoteCatalog
-from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Step, commit_number
+from shardforge.sql.remote.messages import IN_BLOCK, Fail, News, Resume, Step, commit_number, decode_resumed
 from shardforge.sql.remote.numbers import RemoteNumbers
 from shardforge.sql.remote.replicas import LargeQueriesAtLeader, Outcomes, Replicas, only_reads
 from shardforge.sql.remote.scans import begun
@@ -30,6 +30,7 @@ from shardforge.sql.remote.transaction import (
     RemoteTransaction,
 )
 from shardforge.sql.session import read_only
+from shardforge.sql.session.belongings import NOTHING, Belongings, Claim
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome, selected
@@ -81,14 +82,18 @@ class RemoteSession(Session):
         self._copy: RemoteCatalog = instance.catalog
         self._replicas = replicas
         self._outcomes = outcomes
-        self._term, self._numbers_commits = news.term, news.numbers
+        self.term, self._numbers_commits = news.term, news.numbers
         self._remote.takes_proposals = news.position >= 0
         columns = instance.config.columns
         self._large = LargeQueriesAtLeader(columns.rows_min) if columns.enabled else None
         self.open = news.open
         """Whether the leader lets statements run here."""
-        self.tied = news.tied
+        self.tied = False
         """Whether the session cannot go on at another leader."""
+        self.belongings = NOTHING
+        """What the session has at the leader."""
+        self.kept = NOTHING
+        """What it had there before the transaction that would be replayed."""
         self._wrote = news.wrote
         """Whether the transaction has writes that are not here."""
         self._queried_us = 0
@@ -117,11 +122,17 @@ class RemoteSession(Session):
         if news.began_us:
             self.transaction_us = news.began_us
         self.open = news.open
-        self.tied = news.tied
+        self.tied = news.tied and news.belongings is None
+        self.belongings = news.belongings or NOTHING
         self._wrote = news.wrote
         self._pending = news.pending
         recorded = self.draws.recorded
         recorded += news.draws[: DRAWS_MAX - len(recorded)]
+
+    def forget_replay(self) -> None:
+        """The transaction has ended, and will not be replayed."""
+        self.draws.recorded.clear()
+        self.kept = self.belongings
 
     def end_settings(self, *, committed: bool) -> None:
         """Keep or undo what the transaction has set, where no leader has told of its end."""
@@ -148,8 +159,8 @@ class RemoteSession(Session):
             return False
         return transaction.isolation is self.settings.isolation_level and transaction.read_only == self.read_only
 
-    async def resume(self, values: dict[str, str], draws: Sequence[Draw], began_us: int) -> None:
-        """Go on with the settings that the client had at its last leader. Raises DatabaseError.
+    async def resume(self, values: dict[str, str], draws: Sequence[Draw], began_us: int, claim: Claim) -> None:
+        """Go on with the settings and belongings that the client had at its last leader. Raises DatabaseError.
 
         `draws` and `began_us` are those of the transaction that is replayed next.
         """
@@ -158,7 +169,8 @@ class RemoteSession(Session):
         self.settings.resume(settings)
         self.draws.recorded += draws
         self.transaction_us = began_us or self.transaction_us
-        await leader.ask(Step(Resume(settings, draws, began_us)))
+        restored = decode_resumed(await leader.ask(Step(Resume(settings, draws, began_us, claim))))
+        self.kept = self.belongings = restored if isinstance(restored, Belongings) else NOTHING
         if self.status == "E":
             leader.tell(Step(Fail(), flags=IN_BLOCK))
 
@@ -436,7 +448,7 @@ class RemoteSession(Session):
 
     async def outcome(self, number: int, begun_ns: int) -> bool | None:
         """Whether a commit has happened that the lost leader was to make; None: nobody can tell."""
-        return None if self._outcomes is None else await self._outcomes.outcome(number, self._term, begun_ns)
+        return None if self._outcomes is None else await self._outcomes.outcome(number, self.term, begun_ns)
 
     async def fail(self) -> None:
         """A statement has failed: so has the leader's session, which lets nothing but its end happen any more."""

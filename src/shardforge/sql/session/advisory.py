@@ -3,8 +3,8 @@
 They are a lock table of the serving term whose holders are sessions, so that what a session holds never stands in its
 own way, whoever of the two holds it. A session's locks are counted, and survive rollbacks; a transaction's are not, and
 those taken since a savepoint are rolled back with it. Waiting is that of row locks: one graph finds deadlocks over both
-and tables. A lock lives no longer than its session, and a session no longer than the serving term. One that is granted
-is granted under the lease of the leading node, so that no younger serving term has granted it before.
+and tables. A lock is granted under the lease of the leading node, so that no younger serving term has granted it
+before. A session that goes on at the next leader claims its locks there (`claims`).
 
 Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 """
@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections.abc import Iterable
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
-from shardforge.turns import ROWS, each
+from shardforge.turns import ROWS, each, in_turns
 from shardforge.txn.locks import LockStrength, LockTable
 
 if TYPE_CHECKING:
@@ -88,10 +90,10 @@ class SessionLocks:
         holds = self._held.get(key)
         return [shared for shared in (True, False) if holds is not None and holds.holds(shared=shared)]
 
-    @property
-    def outlast_transaction(self) -> bool:
-        """Whether a lock is held for the session."""
-        return any(any(holds.counts.values()) for holds in self._held.values())
+    def counted(self, limit: int) -> tuple[tuple[bytes, int, int], ...]:
+        """So many of the session's locks at most: the key, how often it is held exclusively, and how often shared."""
+        counts = ((key, holds.counts[False], holds.counts[True]) for key, holds in self._held.items())
+        return tuple(islice((lock for lock in counts if lock[1] or lock[2]), limit))
 
     # ---- taking ----------------------------------------------------------------------------------
 
@@ -128,6 +130,13 @@ class SessionLocks:
             raise
         self._note(key, shared=shared, transactional=transactional)
         await session.instance.store.coordinator.wait_serving()
+
+    def restore(self, locks: Iterable[tuple[bytes, int, int]]) -> None:
+        """Take what `counted` gave in an earlier serving term, but for what another session has claimed."""
+        for key, exclusive, shared in locks:
+            if self._table.acquire(key, self._number, _STRENGTHS[not exclusive]):
+                self._note(key, shared=False, transactional=False)
+                self._held[key].counts = {False: exclusive, True: shared}
 
     def _transaction(self) -> TxnId | None:
         transaction = self._session.open_transaction
@@ -185,10 +194,24 @@ class SessionLocks:
             holds.transactional.discard(shared)
             self._relax(key, holds)
 
-    def close(self) -> None:
-        """The session ends, after its transaction."""
-        self.release_all()
-        self._session.instance.store.coordinator.waits.sessions.pop(self._number, None)
+    async def leave(self) -> None:
+        """The session ends, after its transaction. Its locks stay where its client may claim them."""
+        session, instance = self._session, self._session.instance
+        if not self._held or (session.client_node is None and not instance.claims.ended):
+            await self._close()
+        elif not instance.claims.ended:
+            instance.spawn(self._forfeit())
+
+    async def _forfeit(self) -> None:
+        if await self._session.instance.claims.forfeit(self._session.process_id):
+            await self._close()
+
+    async def _close(self) -> None:
+        try:
+            await in_turns(self.release_all)
+        finally:  # a cancellation keeps none
+            self.release_all()
+            self._session.instance.store.coordinator.waits.sessions.pop(self._number, None)
 
     def _relax(self, key: bytes, holds: _Holds) -> None:
         """Hold in the table what is still held."""

@@ -18,6 +18,7 @@ from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.channels import Channels
+from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.copies import Copies
 from shardforge.sql.session.lock_view import blocking_pids
 from shardforge.sql.session.sizes import Sizes
@@ -141,6 +142,8 @@ class Instance:
     """Those nodes are being told that the catalog has changed."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     """What is done for sessions that have ended."""
+    claims: Claims = field(default_factory=Claims)
+    """Of sessions that an earlier serving term held."""
 
     @property
     def reads_past(self) -> bool:
@@ -213,7 +216,7 @@ class Instance:
 
     def take_process_id(self) -> int:
         """A number for a new session, not in use."""
-        while self.next_process_id in self.sessions:
+        while self.next_process_id in self.sessions or self.next_process_id in self.claims.numbers:
             self.next_process_id = self.next_process_id % 0x7FFFFFFF + 1
         number = self.next_process_id
         self.next_process_id = number % 0x7FFFFFFF + 1

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from shardforge.sql.session import temporary
 from shardforge.sql.session.prepared import release_all
-from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -18,7 +17,6 @@ async def leave(session: Session) -> None:
     with ExitStack() as leaving:
         leaving.callback(temporary.leave, session)
         leaving.callback(session.instance.remove, session)
-        leaving.callback(session.advisory.close)
         leaving.callback(session.channels.close)
         leaving.callback(release_all, session.prepared)
-        await in_turns(session.advisory.release_all)
+        await session.advisory.leave()

@@ -10,6 +10,7 @@ from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.bind.current_of import with_keys
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.parse import Statement
 from shardforge.sql.session.cursors import Cursor, RowSource, once, reads_on
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.prepared import Prepared, release_all
@@ -37,9 +38,15 @@ async def prepare(session: Session, node: Node, prepared: Prepared, params: Sequ
         raise QueryError(f'prepared statement "{name}" already exists', "42P05")
     environment = _environment(session, prepared.text)
     types = [resolve_type_name(item["TypeName"], environment)[0] for item in node.get("argtypes", [])]
-    inner = replace(prepared.statement, node=node["query"])
-    session.prepared[name] = replace(session.prepare_parsed(inner, types), by_sql=True)
+    define(session, prepared.statement, types)
     return Outcome("PREPARE")
+
+
+def define(session: Session, statement: Statement, types: Sequence[int]) -> None:
+    """Prepare what a PREPARE names, with parameters of these types."""
+    node = statement.node["PrepareStmt"]
+    inner = replace(statement, node=node["query"])
+    session.prepared[node["name"]] = replace(session.prepare_parsed(inner, types), by_sql=True)
 
 
 def _environment(session: Session, text: str) -> BindEnvironment:

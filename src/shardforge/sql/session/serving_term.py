@@ -10,20 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from shardforge.config import Config
-from shardforge.ids import Timestamp
+from shardforge.ids import META_SHARD, Timestamp
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
 from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columns.copy import ColumnarCopy
 from shardforge.sql.columns.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, PlanCache
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.temporary import drop_left
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry import Telemetry
 from shardforge.txn.standby import StandbyStore
@@ -74,13 +79,19 @@ class ServingTerm:
         set_log_level: Callable[[str], None],
         started_us: int,
         neighbours: NeighboursOf | None = None,
+        *,
+        claimed: bool = False,
     ) -> ServingTerm:
-        """Load the catalog from the meta shard, which leads here. May be cancelled when it does not any more."""
+        """Load the catalog from the meta shard, which leads here. May be cancelled when it does not any more.
+
+        `claimed`: whether sessions of an earlier serving term may be alive.
+        """
         store = await store_of(host, config, clock, blocking, neighbours)
         host.damaged()  # what was met just now counts from the first statement on
         store.coordinator.frozen = host.frozen
         try:
             catalog = await CatalogStore.open(store, virtual_tables(), default_sharding=config.sharding.strategy)
+            claims = await Claims.open(catalog, expected=claimed)
         except BaseException:
             await store.end()
             raise
@@ -99,6 +110,7 @@ class ServingTerm:
             started_us=started_us,
             # Sessions that go on at the next leader keep their numbers, so each leadership begins elsewhere.
             next_process_id=1 + catalog.term % (FOLLOWER_PROCESS_IDS // 2),
+            claims=claims,
             spill=spill,
             columnar=_columnar(catalog, config, clock, blocking, telemetry, spill) if config.columns.enabled else None,
             workers=Workers(
@@ -137,6 +149,17 @@ class ServingTerm:
             next_process_id=FOLLOWER_PROCESS_IDS,
         )
         return cls(store, instance, None)
+
+    async def call_roll(self, answers: Awaitable[object]) -> None:
+        """Wait for the claims of all nodes' sessions. Then drop the temporary tables that none has claimed."""
+        instance, claims = self.instance, self.instance.claims
+        await claims.call_roll(answers)
+        while claims.orphans and not claims.ended and META_SHARD not in self.store.coordinator.frozen:
+            _, (database, schema) = claims.orphans.popitem()
+            if instance.catalog.database_named(database) is not None:
+                owner = instance.catalog.current(database).role_by_id(SUPERUSER)
+                assert owner is not None, "the first role cannot be dropped"
+                await drop_left(instance, partial(Session, instance, user=owner.name, database=database), schema.name)
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""

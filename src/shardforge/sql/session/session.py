@@ -82,6 +82,8 @@ class Session:
         self.numbers: SequenceStore = instance.catalog.sequences
         self.user, self.database = user, database
         self.process_id = process_id or instance.take_process_id()
+        self.leader_process_id = self.process_id
+        """Names the temporary schema. A client keeps its first number, whichever a later leader gives its session."""
         self.secret, self.client = secret, client
         self.settings = settings or Settings({"session_authorization": user})
         self.settings.catalog_now = self.catalog_functions
@@ -207,7 +209,7 @@ class Session:
         """What names are looked up in now; the same object as long as that is the same."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
-            known = self._known_names = names_of(catalog, self.settings, self.process_id)
+            known = self._known_names = names_of(catalog, self.settings, self.leader_process_id)
         return known
 
     def adopt_transaction_defaults(self) -> None:

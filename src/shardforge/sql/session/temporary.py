@@ -1,7 +1,7 @@
 """A session's temporary objects: they are in a schema of its own, and go with it.
 
-Sessions do not wait for that: whoever has left is gone at once. What a node leaves when it ends is dropped when the
-next one begins to serve (`CatalogStore.load`).
+Sessions do not wait for that: whoever has left is gone at once. What the sessions of an earlier serving term have left
+is dropped after the roll call, unless they have claimed it (`claims`).
 """
 
 from __future__ import annotations
@@ -28,10 +28,17 @@ log = logging.getLogger("shardforge.catalog")
 
 def schema_of(session: Session) -> str:
     """The name of the session's temporary schema; "" when it has none."""
-    if session.instance.reads_past or session.instance.catalog.database_named(session.database) is None:
-        return ""
-    name = f"{TEMPORARY_PREFIX}{session.process_id}"
-    return name if session.catalog.schema_by_name(name) is not None else ""
+    return f"{TEMPORARY_PREFIX}{session.process_id}" if oid_of(session, committed=False) else ""
+
+
+def oid_of(session: Session, *, committed: bool) -> int:
+    """The oid of the session's temporary schema; 0 when it has none. `committed`: before its transaction."""
+    catalog = session.instance.catalog
+    if session.instance.reads_past or catalog.database_named(session.database) is None:
+        return 0
+    snapshot = catalog.current(session.database) if committed else session.catalog
+    schema = snapshot.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")
+    return 0 if schema is None else schema.id
 
 
 async def discard(session: Session) -> None:
@@ -46,7 +53,7 @@ async def discard(session: Session) -> None:
 def leave(session: Session) -> None:
     """Let somebody drop the temporary objects of a session that has ended."""
     name = schema_of(session)
-    if name:
+    if name and not session.instance.claims.ended:
         successor = partial(type(session), session.instance, user=session.user, database=session.database)
         session.instance.spawn(drop_left(session.instance, successor, name))
 
@@ -66,5 +73,7 @@ async def drop_left(instance: Instance, begin: Callable[[], Session], name: str)
             await session.close()
         if instance.catalog.database_named(session.database) is None:
             return  # and all that was in it
+        if instance.claims.ended:
+            return  # a commit that is cancelled ends with 40003; the next leader drops what is left
         await instance.clock.sleep(PAUSE_SECONDS)
     log.warning("the temporary tables of a session that has ended stay for now: %s", failure)
