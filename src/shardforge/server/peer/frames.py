@@ -31,19 +31,24 @@ BEFORE_BODY_BYTES_MAX: Final = 9 + 255
 PAYLOAD_BYTES_MAX: Final = 1 << 30
 LARGE_BYTES: Final = 1 << 20
 """A larger payload is put together on a thread."""
+JOINED_BYTES_MAX: Final = 4096
+"""To copy a smaller payload behind its head takes less time than a second call for the checksum."""
 
 Frame = tuple[int, bytes]
 """A kind and a payload."""
 Call = tuple[int, bytes, bytes]
 """An id, a method's name and a body."""
 
-_HEAD: Final = struct.Struct("!IB")
+_ID_BYTES: Final = 8
+_CALL_BYTES: Final = 9
 _HEADER: Final = struct.Struct("!IBI")
-_CALL: Final = struct.Struct("!QB")
-_ID: Final = struct.Struct("!Q")
 
-_crc_of = google_crc32c.value
-_crc_on = google_crc32c.extend
+_pack_header: Final = _HEADER.pack
+_pack_head: Final = struct.Struct("!IB").pack
+_pack_call: Final = struct.Struct("!QB").pack
+_pack_id: Final = struct.Struct("!Q").pack
+_crc_of: Final = google_crc32c.value
+_crc_on: Final = google_crc32c.extend
 
 
 def malformed(what: str) -> NetworkError:
@@ -56,8 +61,9 @@ def parts(kind: int, first: bytes, rest: bytes) -> tuple[bytes, bytes]:
     length = len(first) + len(rest)
     if length > PAYLOAD_BYTES_MAX:
         raise NetworkError(f"a message of {length} bytes to another node is too large", "54000")
-    crc = _crc_on(_crc_of(_HEAD.pack(length, kind) + first), rest)
-    return _HEADER.pack(length, kind, crc) + first, rest
+    checked = _pack_head(length, kind) + first
+    crc = _crc_of(checked + rest) if length <= JOINED_BYTES_MAX else _crc_on(_crc_of(checked), rest)
+    return _pack_header(length, kind, crc) + first, rest
 
 
 def frame(kind: int, payload: bytes) -> bytes:
@@ -65,11 +71,17 @@ def frame(kind: int, payload: bytes) -> bytes:
     return b"".join(parts(kind, b"", payload))
 
 
+def _uint32(data: bytes, at: int) -> int:
+    return ((data[at] * 256 + data[at + 1]) * 256 + data[at + 2]) * 256 + data[at + 3]
+
+
+def _call_id(payload: bytes) -> int:
+    return _uint32(payload, 0) * 0x1_0000_0000 + _uint32(payload, 4)
+
+
 def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
     """How long the payload of the frame at `offset` is. Raises NetworkError for an unknown kind or too long a one."""
-    length: int
-    kind: int
-    length, kind = _HEAD.unpack_from(data, offset)
+    length, kind = _uint32(data, offset), data[offset + 4]
     if not HELLO <= kind <= ERROR:
         raise malformed(f"a frame of kind {kind}")
     if length > payload_bytes_max:
@@ -80,6 +92,8 @@ def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
 def read_frame(data: bytes, offset: int, end: int) -> Frame:
     """The frame between two offsets. Raises NetworkError when it was damaged on its way."""
     payload = data[offset + HEADER_BYTES : end]
+    if len(payload) <= JOINED_BYTES_MAX and _crc_of(data[offset : offset + 5] + payload) == _uint32(data, offset + 5):
+        return data[offset + 4], payload
     return checked_kind(data[offset : offset + HEADER_BYTES], (payload,)), payload
 
 
@@ -89,7 +103,7 @@ def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
     kind: int
     crc: int
     length, kind, crc = _HEADER.unpack(header)
-    found = _crc_of(_HEAD.pack(length, kind))
+    found = _crc_of(_pack_head(length, kind))
     for piece in payload:
         found = _crc_on(found, piece)
     if found != crc:
@@ -158,37 +172,33 @@ class FrameReader:
 def body_start(kind: int, first: bytes) -> int:
     """Where the body is in a payload that begins so."""
     if kind == CALL:
-        return _CALL.size + first[_CALL.size - 1]
-    return _ID.size if kind in (ANSWER, ERROR) else 0
+        return _CALL_BYTES + first[_ID_BYTES]
+    return _ID_BYTES if kind in (ANSWER, ERROR) else 0
 
 
 def call(call_id: int, method: bytes, body: bytes) -> tuple[bytes, bytes]:
     """A CALL, in two parts."""
-    return parts(CALL, _CALL.pack(call_id, len(method)) + method, body)
+    return parts(CALL, _pack_call(call_id, len(method)) + method, body)
 
 
 def read_call(payload: bytes) -> Call:
     """The call in a payload. Raises NetworkError 08P01."""
     size = len(payload)
-    if size < _CALL.size:
+    if size < _CALL_BYTES:
         raise malformed("a call that ends early")
-    call_id: int
-    length: int
-    call_id, length = _CALL.unpack_from(payload)
-    end = _CALL.size + length
+    end = _CALL_BYTES + payload[_ID_BYTES]
     if size < end:
         raise malformed("a call that ends early")
-    return call_id, payload[_CALL.size : end], payload[end:]
+    return _call_id(payload), payload[_CALL_BYTES:end], payload[end:]
 
 
 def answer(kind: int, call_id: int, body: bytes) -> tuple[bytes, bytes]:
     """An ANSWER, or with an encoded error an ERROR, in two parts."""
-    return parts(kind, _ID.pack(call_id), body)
+    return parts(kind, _pack_id(call_id), body)
 
 
 def read_answer(payload: bytes) -> tuple[int, bytes]:
     """The id and the body of an ANSWER or ERROR. Raises NetworkError 08P01."""
-    if len(payload) < _ID.size:
+    if len(payload) < _ID_BYTES:
         raise malformed("an answer that ends early")
-    call_id: int = _ID.unpack_from(payload)[0]
-    return call_id, payload[_ID.size :]
+    return _call_id(payload), payload[_ID_BYTES:]
