@@ -44,7 +44,7 @@ COMPILED: Final = {
     "sql.catalog": "following store tablelocks",
     "sql.execute": "access constraints context encoded fewrows onerow point rows rowwriter usage",
     "sql.functions": "context draws",
-    "sql.remote": "catalog numbers service session transaction",
+    "sql.remote": "catalog numbers scope service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",
     "storage": "mvcc newest_cache rocksdb rocksdb_memory rocksdb_snapshot rowcodec wal wal_format wal_index",

@@ -108,7 +108,7 @@ def _answer(service: TransactionService, body: bytes) -> bytes | asyncio.Future[
 def _taken(service: TransactionService, step: Step | memoryview) -> bytes | asyncio.Future[bytes]:
     begun = Begun(service.take(step))
     if not begun.ended:
-        return asyncio.ensure_future(_rest(begun))
+        return asyncio.get_running_loop().create_task(_rest(begun))
     answer: bytes = begun.result
     return answer
 

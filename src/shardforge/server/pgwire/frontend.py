@@ -54,7 +54,7 @@ Message: TypeAlias = tuple[int, bytes]
 
 def _uint32(data: bytes, at: int) -> int:
     """Raises IndexError past the end."""
-    return data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
+    return ((data[at] * 256 + data[at + 1]) * 256 + data[at + 2]) * 256 + data[at + 3]
 
 
 class MessageReader:

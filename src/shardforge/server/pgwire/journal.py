@@ -20,9 +20,9 @@ MESSAGE_BYTES: Final = 128
 """What a message takes in memory beside its body."""
 REPLAYS_MAX: Final = 6
 
-_ENDING: Final = b"QSF"
+_ENDING: Final = frozenset(b"QSF")
 """Query, Sync and FunctionCall: each is answered with one ReadyForQuery."""
-_BATCHED: Final = b"PBDECH"
+_BATCHED: Final = frozenset(b"PBDECH")
 """Messages that a Sync is to follow."""
 _OF_THE_MOMENT: Final = ("08", "40", "53", "55P03", "57", "58", "72", "XX")
 """Errors that would not come again, such as timeouts and deadlocks: a replay would run the statement to its end."""

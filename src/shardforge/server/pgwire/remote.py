@@ -418,11 +418,11 @@ class RemoteConversation(Conversation):
 
     def _bind(self, body: bytes) -> bool:
         self._check_text()
-        portal, statement = _name(body), _statement_of(body)
-        if portal:
-            raise LeaderNeededError  # it may be read in portions, between other statements
+        if not body or body[0]:
+            raise LeaderNeededError  # a named portal may be read in portions, between other statements
         if len(body) > LARGE_BYTES:
             raise LeaderNeededError  # its values would only travel there in another form
+        statement = body.split(b"\0", 2)[1]  # `find` takes several times as long
         known = statement.decode()
         if known not in self.session.prepared:
             self._prepare_too(known, self._statements.there.get(statement) or self._statements.here.get(statement))

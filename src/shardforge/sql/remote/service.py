@@ -255,6 +255,13 @@ class TransactionService:
     async def answer(self, step: Step) -> bytes:
         """The answer to a step."""
         request = step.request
+        if isinstance(request, Commit):
+            await self._admitted(step)  # it begins no statement, so none can be stale
+            self._taken = None, 0
+            await self._end_scans()
+            if self._session.open_transaction is not None:
+                self._session.open_transaction.number = request.number
+            return encode(await self._session.commit())
         if isinstance(request, Newest):
             return await paced(self._newest(step, request.key))
         if isinstance(request, (Leave, Rollback, Fail)):
@@ -284,12 +291,6 @@ class TransactionService:
             locks = self._session.instance.catalog.locks
             may = all(locks.is_open_to_writers(table) for table in request.tables)
             return encode(may and locks.loans.lend(request.tables, self, self._node))
-        if isinstance(request, Commit):
-            self._taken = None, 0
-            await self._end_scans()
-            if self._session.open_transaction is not None:
-                self._session.open_transaction.number = request.number
-            return encode(await self._session.commit())
         return await paced(self._asked(request))
 
     async def _ended(self, request: Leave | Rollback | Fail, *, in_block: bool) -> bytes:

@@ -224,11 +224,17 @@ class RemoteSession(Session):
 
     def takes(self, prepared: Prepared) -> bool:
         """Whether the statement may run here: with rows that the leader gives, or with those of the replicas here."""
+        executable = prepared.executable
+        if executable is not None and executable.here:  # as it mostly is
+            return True
         return runs_here(prepared) or self.reads_replicas(prepared)
 
     def reads_replicas(self, prepared: Prepared) -> bool:
         """Whether the statement is a query that has to see what is committed, and nothing else."""
-        if self._replicas is None or not only_reads(prepared):
+        executable = prepared.executable
+        if self._replicas is None or executable is None or executable.only_reads is False:
+            return False
+        if not (executable.only_reads or only_reads(prepared)):
             return False
         if self.settings.isolation_level is not Isolation.READ_COMMITTED:
             return False

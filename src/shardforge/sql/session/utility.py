@@ -204,7 +204,7 @@ async def _end(session: Session, node: Node, *, commit: bool) -> Outcome:
             word = "COMMIT" if commit else "ROLLBACK"
             raise TransactionError(f"{word} AND CHAIN can only be used in transaction blocks", "25P01")
         session.notice("WARNING", "25P01", "there is no transaction in progress")
-    modes = [(name, session.settings.show(name)) for name in TRANSACTION_MODES]
+    modes = [(name, session.settings.show(name)) for name in TRANSACTION_MODES] if node.get("chain") else []
     if commit:
         committed = await session.commit()
     else:
