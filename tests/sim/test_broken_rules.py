@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -12,15 +13,29 @@ import pytest
 
 from shardforge.errors import TransactionError
 from shardforge.ids import INFINITY
+from shardforge.shard import replica
+from shardforge.shard.command import Forget, Outcome
+from shardforge.shard.files import MemoryFiles
+from shardforge.shard.split import Division
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.faults import KINDS, Faults
+from shardforge.sim.run import simulate
 from shardforge.sql.execute import foreign_keys
 from shardforge.sql.session.instance import Instance
+from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import commit
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.participant import Participant
 from tests.sim.seeds import assert_noticed
 
 LATE_SECONDS = 0.02
+INTENTS_SECONDS = 0.3
 RUN, EXTEND, PUBLISH = CommitProcess.run, CommitProcess._extend_commit, Instance.publish
+VALIDATE, RESOLVE = CommitProcess._validate_whole, CommitProcess._resolve
+DECIDED, FORK = CommitProcess._decided, MemoryFiles.fork
+DECISIONS: list[asyncio.Future[bytes]] = []
+DRAWN: dict[CommitProcess, int] = {}
 
 
 def _whatever_is_applied(coordinator: Coordinator, key: bytes) -> Any:
@@ -48,6 +63,62 @@ async def _checked_first(process: CommitProcess) -> None:
     await RUN(process)
 
 
+async def _timed_first(process: CommitProcess) -> None:
+    DRAWN[process] = await process._coordinator.oracle.next()
+    await asyncio.sleep(LATE_SECONDS)
+    await RUN(process)
+
+
+async def _with_the_first_time(process: CommitProcess) -> None:
+    process._timestamp = DRAWN.pop(process)
+    for part in process._parts:
+        part.current_commit().timestamp = process._timestamp
+    await VALIDATE(process)
+
+
+async def _rows_that_are_there(*_: object) -> bool:
+    return False
+
+
+def _forgotten_at_once(process: CommitProcess) -> None:
+    home = process._coordinator.router.shard_of(process._anchor)
+    home.propose(Forget(process._transaction.id, process._anchor), lambda _: None)
+    RESOLVE(process)
+
+
+def _forked_without_records(files: MemoryFiles, division: Division, engine: Any) -> Any:
+    return FORK(files, division, MemoryEngine({key: value for key, value in engine.pairs.items() if key[:1] != b"c"}))
+
+
+async def _crash_amid_intents(faults: Faults, _node: SimNode, _seconds: float, *, split: bool = False) -> None:
+    """The leader crashes just after it has decided a commit over two shards; `split`: and has moved its record."""
+    decided: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    DECISIONS[:] = [decided]
+    await asyncio.wait({decided}, timeout=1)
+    for leader in [one for one in faults._nodes if one.controller is not None and decided.done()]:
+        anchor = decided.result()
+        shard = leader.instance.store.coordinator.router.shard_of(anchor).replica.id
+        work = leader.begin(leader.controller.splitting.split(shard, anchor) if split else asyncio.sleep(0.005))
+        await asyncio.wait({work}, timeout=1)
+        await faults.crash(leader, 0.1)
+        await asyncio.gather(work, return_exceptions=True)
+
+
+def _watched(process: CommitProcess, outcome: Outcome) -> None:
+    if DECISIONS:
+        DECISIONS.pop().set_result(process._anchor)
+    DECIDED(process, outcome)
+
+
+def _amid_intents(*, split: bool) -> list[Any]:
+    """Patches that break nothing."""
+    return [
+        patch.dict(KINDS, {"crash": partial(_crash_amid_intents, split=split)}),
+        patch.object(CommitProcess, "_decided", _watched),
+        patch.object(replica, "DEFER_SECONDS", INTENTS_SECONDS),
+    ]
+
+
 async def _none(*_: object) -> list[bytes]:
     return []
 
@@ -72,6 +143,29 @@ BROKEN: dict[str, tuple[int, dict[str, Any], list[Any]]] = {
         {"workload": "append", "faults": ()},
         [patch.object(CommitProcess, "run", _checked_first)],
     ),
+    "time before marks": (
+        0,
+        {"workload": "append", "faults": ()},
+        [
+            patch.object(CommitProcess, "run", _timed_first),
+            patch.object(CommitProcess, "_validate_whole", _with_the_first_time),
+        ],
+    ),
+    "absent rows are not checked": (
+        0,
+        {"workload": "seats", "faults": ()},
+        [patch.object(Participant, "span_changed", _rows_that_are_there)],
+    ),
+    "records go at once": (
+        0,
+        {"workload": "bank", "faults": ("crash",)},
+        [*_amid_intents(split=False), patch.object(CommitProcess, "_resolve", _forgotten_at_once)],
+    ),
+    "records do not follow their row": (
+        0,
+        {"workload": "bank", "faults": ("crash",)},
+        [*_amid_intents(split=True), patch.object(MemoryFiles, "fork", _forked_without_records)],
+    ),
     "children are looked for in the snapshot": (
         6,
         {"workload": "families", "faults": ()},
@@ -93,3 +187,11 @@ def test_a_build_without_the_rule_is_noticed(name: str) -> None:
         for broken in patches:
             stack.enter_context(broken)
         assert_noticed(first, **how)
+
+
+@pytest.mark.parametrize("split", [False, True])
+def test_a_crash_amid_intents_loses_nothing(split: bool) -> None:
+    with ExitStack() as stack:
+        for harsh in _amid_intents(split=split):
+            stack.enter_context(harsh)
+        assert not simulate(0, minutes=0.25, workload="bank", faults=("crash",)).violations

@@ -26,6 +26,7 @@ from shardforge.sim.holders import Holders
 from shardforge.sim.ledger import Ledger
 from shardforge.sim.loads import Loads
 from shardforge.sim.queue import Queue
+from shardforge.sim.seats import Seats
 from shardforge.sim.tickets import Tickets
 from shardforge.sql.session.session import Session
 
@@ -442,6 +443,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "families": Families,
     "ledger": Ledger,
     "holders": Holders,
+    "seats": Seats,
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")

@@ -1,0 +1,46 @@
+"""Seats that an INSERT takes when a serializable query has found nobody there: no key keeps two guests apart."""
+
+from __future__ import annotations
+
+import asyncio
+
+from shardforge.sim.clients import Client, rows_of
+from shardforge.sql.session.session import Session
+
+SEATS = 3
+THINKING_SECONDS = 0.05
+
+
+class Seats:
+    """A guest takes a seat that is free, and frees one that is taken."""
+
+    def __init__(self) -> None:
+        self._guests = 0
+        self._wrong: list[str] = []
+
+    async def prepare(self, session: Session) -> None:
+        """All seats are free."""
+        await session.execute("CREATE TABLE IF NOT EXISTS seated (seat int, guest int, PRIMARY KEY (seat, guest))")
+
+    async def step(self, client: Client) -> None:
+        """One guest at one seat."""
+        self._guests += 1
+        seat, guest, pause = client.random.randrange(SEATS), self._guests, client.random.uniform(0, THINKING_SECONDS)
+        await client.attempt(lambda session: self._visit(session, seat, guest, pause))
+
+    async def _visit(self, session: Session, seat: int, guest: int, pause: float) -> None:
+        await session.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        there = await rows_of(session, "SELECT guest FROM seated WHERE seat = $1", seat)
+        if len(there) > 1:
+            self._wrong.append(f"seat {seat} has the guests {there}")
+        await asyncio.sleep(pause)
+        if there:
+            await session.execute("DELETE FROM seated WHERE seat = $1", (seat,))
+        else:
+            await session.execute("INSERT INTO seated VALUES ($1, $2)", (seat, guest))
+        await session.execute("COMMIT")
+
+    async def judge(self, session: Session) -> list[str]:
+        """No seat has ever had two guests."""
+        crowded = await rows_of(session, "SELECT seat FROM seated GROUP BY seat HAVING count(*) > 1")
+        return [*self._wrong, *(f"seat {seat} has several guests in the end" for (seat,) in crowded)]
