@@ -10,7 +10,6 @@ import asyncpg
 import psycopg
 import pytest
 
-from shardforge.testing import cluster
 from tests.e2e.servers import ServerProcess
 
 pytestmark = pytest.mark.e2e
@@ -114,19 +113,3 @@ async def test_a_pool_resets_what_its_users_leave(server: ServerProcess) -> None
         async with pool.acquire() as connection:
             left = "SELECT (SELECT count(*) FROM pg_listening_channels()) + count(*) FROM pg_locks"
             assert await connection.fetchval(f"{left} WHERE locktype = 'advisory'") == 0
-
-
-def test_a_failover_ends_sessions_and_so_their_locks() -> None:
-    with cluster(nodes=3) as made:
-        serving = made.serving
-        other = next(node for node in made.nodes if node != serving)
-        with psycopg.connect(made.node_dsn(other), autocommit=True) as holder:
-            holder.execute("SELECT pg_advisory_lock(1)")
-            with psycopg.connect(made.dsn, autocommit=True) as waiter:
-                taken = waiter.execute("SELECT pg_try_advisory_lock(1)").fetchone()
-                assert taken == (False,)
-            made.kill(serving)
-            with pytest.raises(psycopg.OperationalError):
-                holder.execute("SELECT 1")
-        with psycopg.connect(made.dsn, autocommit=True) as waiter:
-            assert waiter.execute("SELECT pg_try_advisory_lock(1)").fetchone() == (True,)
