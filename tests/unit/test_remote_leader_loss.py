@@ -10,11 +10,13 @@ from typing import Any
 import asyncpg
 import pytest
 
+from shardforge.errors import serialization_failure
 from shardforge.ids import NodeId
 from shardforge.server.pgwire import journal
 from shardforge.server.sessions import TermEndedError
 from shardforge.server.steps import GRANT, STEP
 from shardforge.sql.catalog.codec import ADVISORY_RECORD
+from shardforge.sql.session import claims
 from tests.pairs import Pair, pair
 from tests.peers import until
 from tests.unit.test_remote_sessions import STATEMENTS, TABLE, ready, told
@@ -362,6 +364,22 @@ async def test_a_session_that_its_leader_has_given_up_does_not_go_on_without_wha
         await both.lose_leader()
         await until(client.is_closed)
         await other.execute("SELECT pg_advisory_lock(1)")
+
+
+async def test_locks_of_a_session_that_was_cut_off_are_freed_though_a_commit_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def fail_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise serialization_failure()
+
+    async with pair() as both:
+        client, other = await ready(both), await both.connect_to_leader()
+        await client.execute("SELECT pg_advisory_lock(1)")
+        monkeypatch.setattr(claims, "transact", fail_once)
+        await both.lose_leader()
+        await other.execute("SELECT pg_advisory_lock(1)")
+        assert claims.transact is not fail_once
 
 
 async def test_a_client_that_leaves_frees_its_advisory_locks_without_a_record() -> None:

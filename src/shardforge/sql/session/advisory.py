@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 LOCKS_MAX: Final = 1_000_000
 """Numbers locked in a serving term."""
+FORFEIT_PAUSE_SECONDS: Final = 0.5
 
 _STRENGTHS: Final = {True: LockStrength.SHARE, False: LockStrength.UPDATE}
 """By whether it is shared."""
@@ -203,8 +204,10 @@ class SessionLocks:
             instance.spawn(self._forfeit())
 
     async def _forfeit(self) -> None:
-        if await self._session.instance.claims.forfeit(self._session.process_id):
-            await self._close()
+        instance = self._session.instance
+        while not await instance.claims.forfeit(self._session.process_id):
+            await instance.clock.sleep(FORFEIT_PAUSE_SECONDS)
+        await self._close()
 
     async def _close(self) -> None:
         try:

@@ -111,13 +111,13 @@ class Claims:
 
     async def forfeit(self, process_id: int) -> bool:
         """Store that a session cannot claim its locks: its client may not know of its end. Whether that is stored."""
-        term, forfeits = self._record.term, (*self._record.forfeits, process_id)
+        term, forfeits = self._record.term, tuple(sorted({*self._record.forfeits, process_id}))
         self._record = Record(term, forfeits) if len(forfeits) <= FORFEITS_MAX else Record(self._term + 1)
         try:
             await self._called.wait()
             await self._store()
         except DatabaseError as error:
-            log.warning("the advisory locks of session %d stay until another node leads: %s", process_id, error)
+            log.warning("the advisory locks of session %d stay for now: %s", process_id, error)
             return False
         return True
 
