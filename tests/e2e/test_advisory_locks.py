@@ -1,4 +1,4 @@
-"""Advisory locks between real clients: waiting, deadlock, cancel, a holder that goes, a pool's reset, a failover."""
+"""Advisory locks between real clients: waiting, deadlock, cancel, a holder that goes, a pool's reset."""
 
 from __future__ import annotations
 
