@@ -441,6 +441,7 @@ class Conversation:
         self._kind = "other"
         await self._extended.drop("")
         session.prepared.pop("", None)
+        self._extended.empty.discard("")
         session.begin_statement(text)
         known = self._known(text)
         if known is None or not self._run_now(known):

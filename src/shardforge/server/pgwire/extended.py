@@ -122,6 +122,8 @@ class Extended:
             message = message._replace(query=with_escapes(message.query))
         if name and (name in session.prepared or name in self.empty):
             raise QueryError(f'prepared statement "{name}" already exists', "42P05")
+        session.prepared.pop(name, None)  # the unnamed one is gone even if its successor fails
+        self.empty.discard(name)
         if len(session.prepared) >= STATEMENTS_MAX:
             raise QueryError(
                 "too many prepared statements",
@@ -132,8 +134,6 @@ class Extended:
             for statement in parse(message.query):
                 check_failed_block(session, statement.node)
         prepared = session.prepare(message.query, message.parameter_types)
-        session.prepared.pop(name, None)
-        self.empty.discard(name)
         if prepared is None:
             self.empty.add(name)
         else:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import turns
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import DatabaseError
 from shardforge.server.formats import LARGE_BYTES, decoded
 from shardforge.server.pgwire import backend, frontend, replay
 from shardforge.server.pgwire.conversation import (
@@ -381,7 +381,7 @@ class RemoteConversation(Conversation):
         elif kind == DESCRIBE and body[:1] == b"S":
             statements.make_known(_name(body[1:]))
         elif kind == CLOSE and body[:1] == b"S":
-            statements.forget(_name(body[1:]))
+            statements.closed_there(_name(body[1:]))
         elif kind in (DESCRIBE, EXECUTE) and self._bound is not None:
             bound, self._bound, self._portal_here = self._bound, None, False
             statements.make_known(_statement_of(bound))
@@ -404,9 +404,7 @@ class RemoteConversation(Conversation):
     def _parse(self, body: bytes) -> bool:
         self._check_text()
         name = _name(body)
-        if name and name in self._journal.statements:
-            raise QueryError(f'prepared statement "{name.decode()}" already exists', "42P05")
-        if len(body) > TEXT_BYTES_MAX:
+        if (name and name in self._journal.statements) or len(body) > TEXT_BYTES_MAX:
             raise LeaderNeededError
         try:
             super()._parse(body)
@@ -425,7 +423,7 @@ class RemoteConversation(Conversation):
         statement = body.split(b"\0", 2)[1]  # `find` takes several times as long
         known = statement.decode()
         if known not in self.session.prepared:
-            self._prepare_too(known, self._statements.there.get(statement) or self._statements.here.get(statement))
+            self._prepare_too(known, self._statements.newest(statement))
         if not self._remote.takes(self._current(known)):
             raise LeaderNeededError
         try:
@@ -526,7 +524,7 @@ class RemoteConversation(Conversation):
         if known is None or known.parameter_types or not self._remote.takes(known):
             raise LeaderNeededError
         self._bound, self._portal_here = None, False
-        self._statements.drop_unnamed()
+        self._statements.forget(b"")
         await super()._simple_query(text)
 
     def _prepared(self, text: str) -> Prepared | None:

@@ -22,21 +22,31 @@ class RemoteStatements:
     """Those of one client, while it has one leader."""
 
     def __init__(self, upstream: Upstream, prepared: dict[str, Prepared], known: dict[bytes, bytes]) -> None:
-        """`prepared` is the session's; `known` is what the client has prepared before it had this leader."""
+        """`prepared` is the session's; `known` has what the client was told that it has prepared, at any time."""
         self._upstream = upstream
         self._prepared = prepared
+        self._known = known
         self.here = dict(known)
         """Those that this node has: by name, their Parse messages."""
         self.there: dict[bytes, bytes] = {}
         """Those that the leader has."""
         self._unsure: list[bytes] = []
-        """Those of them that an error may have prevented."""
+        """Names whose Parse or Close an error may have prevented."""
         self._sent: set[bytes] = set()
         """Names that the leader may know."""
 
+    def newest(self, name: bytes) -> bytes | None:
+        """The Parse message that the client has sent last for a name."""
+        return self.here.get(name) or self.there.get(name)  # the leader may still have one that was replaced here
+
     def parsed_there(self, name: bytes, body: bytes) -> None:
         """The client's Parse is about to be passed on."""
-        self._close_there(name)
+        if name and self.newest(name) is not None:
+            self.make_known(name)  # the leader is to refuse a name that is taken
+            self._unsure.append(name)
+            return
+        if name:
+            self._close_there(name)
         self._learns(name, body)
         self._forget_here(name)
 
@@ -44,10 +54,13 @@ class RemoteStatements:
         """Let the leader have a statement that is about to be used there."""
         body = self.here.get(name)
         if body is not None and self.there.get(name) != body:
-            self._close_there(name)
+            if name:
+                self._close_there(name)
             self._upstream.pass_on(PARSE, body, hidden=True)
             self._learns(name, body)
-        self.before(body or self.there.get(name, b""))
+        elif self.newest(name) is None:
+            self._close_there(name)  # it may still have one that the client has given up
+        self.before(self.newest(name) or b"")
 
     def before(self, text: bytes) -> None:
         """The leader is about to run a text: for DEALLOCATE it has to know which statements there are."""
@@ -59,11 +72,10 @@ class RemoteStatements:
         self.there.pop(name, None)
         self._forget_here(name)
 
-    def drop_unnamed(self) -> None:
-        """A simple query is about to run here."""
-        self.here.pop(b"", None)
-        if self.there.pop(b"", None) is not None:
-            self._upstream.pass_on(CLOSE, b"S\0", hidden=True)
+    def closed_there(self, name: bytes) -> None:
+        """The client's Close is about to be passed on."""
+        self.forget(name)
+        self._unsure.append(name)
 
     def failed(self) -> None:
         """The leader has answered with an error: what stood behind it was not done."""
@@ -72,20 +84,25 @@ class RemoteStatements:
 
     def answered(self) -> None:
         """The leader has answered all that it was sent."""
+        for name in self._unsure:
+            body = self._known.get(name)
+            if name and body != self.newest(name):
+                self.forget(name)
+                if body is not None:
+                    self.here[name] = body
+                    self._sent.add(name)
         self._unsure.clear()
 
     def _close_there(self, name: bytes) -> None:
         """A name can be given again only once the statement that has it is closed."""
         self.there.pop(name, None)
         if name in self._sent:
-            self._sent.discard(name)
             self._upstream.pass_on(CLOSE, b"S" + name + b"\0", hidden=True)
 
     def _learns(self, name: bytes, body: bytes) -> None:
         self.there[name] = body
         self._unsure.append(name)
-        if name:
-            self._sent.add(name)
+        self._sent.add(name)
 
     def _forget_here(self, name: bytes) -> None:
         self.here.pop(name, None)
