@@ -7,9 +7,11 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from shardforge.adapters.clock import SystemClock
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
+from shardforge.txn.timestamps import WINDOW_US
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
 
@@ -161,3 +163,19 @@ async def test_cockroachdb_s_spelling_is_answered_with_the_setting(node: Node, s
     assert "shardforge.as_of_system_time" in failed.value.hint
     assert (await refusal(session, "SET shardforge.as_of_time = '-1s'"))[0] == "42602"
     assert (await refusal(session, "SET shardforge.consistency_level = 'x'"))[0] == "22023"
+
+
+@pytest.mark.interpreted
+async def test_the_first_commit_after_a_quiet_while_has_the_time_of_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    skipped_us, wall_us = 0, SystemClock.wall_us
+    monkeypatch.setattr(SystemClock, "wall_us", lambda clock: wall_us(clock) + skipped_us)
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
+        await run(session, "INSERT INTO t VALUES (1)")
+        skipped_us += 3 * WINDOW_US
+        await run(session, "INSERT INTO t VALUES (2)")
+        await run(session, "SET shardforge.as_of_system_time = '-5s'")
+        assert await run(session, "SELECT id FROM t") == [(1,)]
+        skipped_us += 3 * WINDOW_US
+        assert await run(session, "SELECT id FROM t") == [(1,), (2,)]

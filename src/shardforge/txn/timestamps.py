@@ -8,7 +8,8 @@ A commit that takes a while may have its number beforehand: one that the others 
 commit is done (`reserve`, `reach`). Who reads meanwhile reads below it, and has nothing to wait for.
 
 Numbers follow the wall clock in microseconds where it allows: a version's age is then its timestamp, which
-is all that retention needs. The clock only ever pushes them up, and never past the window.
+is all that retention needs. The clock only ever pushes them up. No number is below the clock, or a read of the past
+would see what was committed later.
 PURE (time is an argument); `OracleService` in `oracle` makes windows durable.
 """
 
@@ -43,14 +44,12 @@ class TimestampOracle:
     def try_next(self, wall_us: int) -> Timestamp | None:
         """The next number, or None when the window must grow first."""
         drawn = self._last + 1
-        if drawn > self._window:
-            return None
         if wall_us > drawn:
-            drawn = min(wall_us, self._window)
+            drawn = wall_us
         if drawn == self._reserved:
             drawn += 1
-            if drawn > self._window:
-                return None
+        if drawn > self._window:
+            return None
         self._last = Timestamp(drawn)
         return self._last
 
