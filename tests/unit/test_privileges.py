@@ -9,8 +9,8 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
+from tests.golden.releases import FORMAT_1, unpacked
 from tests.inprocess import failure, run, running_node, session_of
-from tests.unit.test_format_1 import unpacked
 from tests.unit.test_routines import on_node
 from tests.wire import Wire, query, shown, with_node
 
@@ -104,7 +104,7 @@ async def test_roles_of_an_earlier_release_keep_their_rights(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """That is told once, and lasts until somebody limits them."""
-    config = unpacked(tmp_path)
+    config = unpacked(FORMAT_1, tmp_path)
     for start in range(2):
         async with running_node(config) as node:
             reader = Session(node.instance, user="reader", database="shardforge")  # type: ignore[arg-type]

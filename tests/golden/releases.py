@@ -1,0 +1,91 @@
+"""Data that earlier releases wrote (`format_1`, `format_2`): how it is recorded, and how tests open and question it.
+
+Each folder has the statements that made the data (`made.sql`), the data as archives, and the release's answers
+(`answers.json`) to `questions.sql`.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tarfile
+from dataclasses import replace
+from pathlib import Path
+
+import psycopg
+
+from shardforge.config import Config
+from shardforge.sql.session.session import Session
+from tests.e2e.servers import ServerProcess
+from tests.inprocess import run_text
+
+Answer = list[list[str | None]]
+
+FORMAT_1 = Path(__file__).parent / "format_1"
+FORMAT_2 = Path(__file__).parent / "format_2"
+
+
+def statements_of(file: Path) -> list[str]:
+    """The statements of a file. A semicolon at the end of a line ends one."""
+    lines = file.read_text(encoding="utf-8").splitlines()
+    text = "\n".join(line for line in lines if not line.startswith("--"))
+    return [statement.strip() for statement in text.split(";\n") if statement.strip()]
+
+
+def command(server: ServerProcess, *words: str) -> None:
+    """Run a command of `shardforge` against the server."""
+    subprocess.run((sys.executable, "-m", "shardforge", *words, "--host", f"127.0.0.1:{server.port}"), check=True)
+
+
+def record_answers(connection: psycopg.Connection[tuple[object, ...]], release: Path) -> None:
+    """Ask the release's questions, and write `answers.json`."""
+    answers = [_answer(connection, question) for question in statements_of(release / "questions.sql")]
+    lines = [[json.dumps(row, ensure_ascii=False) for row in rows] for rows in answers]
+    text = "\n],\n[\n".join(",\n".join(rows) for rows in lines)
+    (release / "answers.json").write_text(f"[[\n{text}\n]]\n", encoding="utf-8")
+
+
+def _answer(connection: psycopg.Connection[tuple[object, ...]], question: str) -> Answer:
+    result = connection.execute(question.encode()).pgresult
+    assert result is not None
+    rows = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+    return [[None if value is None else value.decode() for value in row] for row in rows]
+
+
+def pack(folder: Path, archive: Path) -> None:
+    """Put a folder into an archive, under its own name."""
+    with tarfile.open(archive, "w:xz", preset=9) as packed:
+        packed.add(folder, folder.name, filter=_kept)
+
+
+def _kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leave out what a node makes anew or only people read, and who ran it."""
+    name = Path(member.name).name
+    if name.startswith("LOG") or name in ("logs", "lock", "LOCK", "IDENTITY", "reserve"):
+        return None
+    member.uid = member.gid = member.mtime = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def unpack(archive: Path, folder: Path) -> None:
+    """Put the content of an archive into a folder."""
+    with tarfile.open(archive) as packed:
+        if hasattr(tarfile, "data_filter"):  # since Python 3.11.4
+            packed.extraction_filter = staticmethod(tarfile.data_filter)
+        packed.extractall(folder)
+
+
+def unpacked(release: Path, folder: Path) -> Config:
+    """The configuration of a node that finds the release's data directory in `folder`."""
+    unpack(release / "data.tar.xz", folder)
+    cluster = replace(Config().cluster, bind_address="127.0.0.1:0", data_directory=str(folder / "data"))
+    return replace(Config(), cluster=cluster)
+
+
+async def check_answers(session: Session, release: Path) -> None:
+    """Every question gets the answer that the release gave."""
+    answers = json.loads((release / "answers.json").read_text(encoding="utf-8"))
+    for question, answer in zip(statements_of(release / "questions.sql"), answers, strict=True):
+        assert (await run_text(session, question))[0] == answer, question
