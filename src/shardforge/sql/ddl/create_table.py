@@ -29,7 +29,7 @@ from shardforge.sql.ddl.definition import (
 )
 from shardforge.sql.ddl.exclusions import with_exclusion
 from shardforge.sql.ddl.inheritance import merge, read_parents, settled, tell_parents
-from shardforge.sql.ddl.like import STATISTICS, copy_like, finish_like
+from shardforge.sql.ddl.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
 from shardforge.sql.ddl.statistics import copy_statistics
 from shardforge.sql.ddl.storage_options import kept, read_options
@@ -80,7 +80,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     await _write(ddl, table, extras)
     for source, wanted in likes:
         if wanted & STATISTICS:
-            await copy_statistics(ddl, source, table)
+            await copy_statistics(ddl, source, table, comments=bool(wanted & COMMENTS))
     if parent is not None and bound is not None:
         await partitions.join(ddl, parent, table, bound, empty=True)
     await tell_parents(ddl, table, parents)

@@ -58,9 +58,12 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
         into.keys.extend(
             KeyDefinition(
                 None,
-                index.primary,
+                index.is_primary_key,
                 [by_id[part.column_id] for part in index.columns],
                 [by_id[i] for i in index.include],
+                deferrable=index.deferrable,
+                initially_deferred=index.initially_deferred,
+                nulls_not_distinct=index.nulls_not_distinct,
             )
             for index in build.public_indexes(source)
             if index.constraint and not index.exclusion
@@ -101,7 +104,11 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
 
 
 async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Table:
-    """The table with the source's plain indexes and exclusion constraints, if asked for."""
+    """The table with the source's comments, plain indexes and exclusion constraints, if asked for."""
+    if wanted & COMMENTS and wanted & CONSTRAINTS:
+        checks = {check.name for check in source.checks}
+        comments = {name: text for name, text in source.constraint_comments.items() if name in checks}
+        table = replace(table, constraint_comments=table.constraint_comments | comments)
     if not wanted & INDEXES:
         return table
     ids = {
@@ -110,12 +117,24 @@ async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Tab
         if (new := build.column_named(table, column.name)) is not None
     }
     for index in build.public_indexes(source):
-        if index.constraint and not index.exclusion:
-            continue
         parts = tuple(
             part if part.column_id == 0 else replace(part, column_id=ids[part.column_id]) for part in index.columns
         )
-        table = await _add_index(ddl, table, index, parts, ids)
+        copied = replace(index, comment=index.comment if wanted & COMMENTS else None)
+        if not index.constraint or index.exclusion:
+            table = await _add_index(ddl, table, copied, parts, ids)
+        elif copied.comment is not None:
+            table = _with_key_comment(table, copied, parts)
+    return table
+
+
+def _with_key_comment(table: Table, key: Index, parts: tuple[IndexColumn, ...]) -> Table:
+    """The table with the comment of a source's key on the index that was made for its copy."""
+    for place, index in enumerate(table.indexes):
+        same = index.constraint and index.is_primary_key == key.is_primary_key and index.comment is None
+        if same and [part.column_id for part in index.columns] == [part.column_id for part in parts]:
+            commented = replace(index, comment=key.comment)
+            return replace(table, indexes=(*table.indexes[:place], commented, *table.indexes[place + 1 :]))
     return table
 
 
@@ -137,5 +156,6 @@ async def _add_index(
         constraint_oid=await ddl.new_oid() if index.exclusion else 0,
         parent=0,
         replica_identity=False,
+        clustered=False,
     )
     return build.with_index(table, copied)

@@ -185,7 +185,7 @@ async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
                 await ddl.remove(found)
 
 
-async def copy_statistics(ddl: Ddl, source: Table, table: Table) -> None:
+async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bool) -> None:
     """LIKE ... INCLUDING STATISTICS."""
     names = {column.id: column.name for column in source.columns}
     schema = schema_of(ddl, table)
@@ -202,7 +202,7 @@ async def copy_statistics(ddl: Ddl, source: Table, table: Table) -> None:
                 columns=tuple(sorted(columns)),
                 owner=ddl.owner,
                 version=1,
-                comment=None,
+                comment=found.comment if comments else None,
             )
         )
 
