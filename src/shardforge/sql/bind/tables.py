@@ -21,8 +21,7 @@ from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.ranges import TABLE_OID, RelationItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
 from shardforge.sql.bind.tree import Collated, CollationKey, ColumnId, Const, Expression, Values
-from shardforge.sql.bind.walk import has, nodes
-from shardforge.sql.catalog.collations import BYTE_ORDERS
+from shardforge.sql.bind.walk import has, rewrite
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
@@ -200,12 +199,21 @@ def bind_index_parts(
     for index in table.indexes:
         if any(part.expression is not None for part in index.columns):
             expressions[index.id] = tuple(
-                None if part.expression is None else bind_stored(shared, part.expression, table, ids, "index")
+                None
+                if part.expression is None
+                else _uncollated(bind_stored(shared, part.expression, table, ids, "index"))
                 for part in index.columns
             )
         if index.predicate is not None:
-            predicates[index.id] = bind_stored_condition(shared, index.predicate, table, ids, "index_predicate")
+            predicate = bind_stored_condition(shared, index.predicate, table, ids, "index_predicate")
+            predicates[index.id] = _uncollated(predicate)
     return expressions, predicates
+
+
+def _uncollated(expression: Expression) -> Expression:
+    """An index's expression without COLLATE, which changes nothing there: CREATE INDEX admits byte order only."""
+    made: Expression = rewrite(expression, lambda part: _uncollated(part.arg) if type(part) is Collated else None)
+    return made
 
 
 # ---------------------------------------------------------------- for DDL and index builds
@@ -228,11 +236,10 @@ def bind_table_expression(
     node = parse_expression(expression) if isinstance(expression, str) else expression
     written = resolve_unknown(scope, bind_in(scope, node, clause), None)
     bound: Expression = ordered(written, shared)
-    if as_text and all(node.collation in BYTE_ORDERS for node in nodes(written) if isinstance(node, Collated)):
-        return written
-    if not stored and has(bound, CollationKey):
+    # A check is ordered with the statement that it is bound in. Other definitions are evaluated on their own.
+    if not stored and not (as_text and clause == "check") and has(bound, CollationKey):
         raise unsupported("the order of a language in a definition")
-    return bound
+    return written if as_text else bound
 
 
 def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -> Expression:

@@ -135,6 +135,9 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
     nulls_first = descending if nulls == "SORTBY_NULLS_DEFAULT" else nulls == "SORTBY_NULLS_FIRST"
     expression = None
+    while "CollateClause" in node.get("expr", ()):  # at the top of an expression, it is that of the index column
+        clause = node["expr"]["CollateClause"]
+        node = {"collation": clause["collname"], **node, "expr": clause["arg"]}
     if "name" in node:
         column = build.column_named(table, node["name"])
         if column is None:

@@ -55,16 +55,17 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
             raise build.duplicate_constraint(wanted.name, table.name)
         if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
             raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
+    include = tuple(included(table, item["IndexElem"]) for item in wanted.include)
     oid = TableId(await ddl.new_oid())
     index = Index(
         id=oid,
-        name=wanted.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl"), taken),
+        name=wanted.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl", include), taken),
         number=oid,
         columns=parts,
         predicate=None if wanted.predicate is None else expressions.predicate(ddl, table, wanted.predicate),
         constraint=True,
         constraint_oid=await ddl.new_oid(),
-        include=tuple(included(table, item["IndexElem"]) for item in wanted.include),
+        include=include,
         method=method,
         options=kept(read_options(wanted.options, index=True)),
         deferrable=wanted.deferrable,

@@ -63,7 +63,7 @@ def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None
 
 def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expression:
     made = environment(ddl, keep_conversions=True)
-    return bind_table_expression(node, table, made, clause, as_text=clause == "check")
+    return bind_table_expression(node, table, made, clause, as_text=clause != "default")
 
 
 def check(ddl: Ddl, table: Table, node: Node) -> tuple[str, set[int]]:

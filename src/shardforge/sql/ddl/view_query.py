@@ -220,6 +220,8 @@ class NameResolver:
             del made["isNatural"]
             if natural[1]:
                 made["usingClause"] = [{"String": {"sval": name}} for name in natural[1]]
+            elif made["jointype"] != "JOIN_INNER":  # an outer join cannot be written without a condition
+                made["quals"] = {"A_Const": {"boolval": {"boolval": True}}}
         return made
 
     def _item(self, item: Any) -> list[Any]:

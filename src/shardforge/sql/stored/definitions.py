@@ -18,13 +18,14 @@ from shardforge.sql.catalog.descriptors import (
     Index,
     IndexColumn,
     Table,
+    Trigger,
     UserType,
     View,
 )
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, visible_objects
 from shardforge.sql.catalog.operator_classes import class_of
-from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
 from shardforge.sql.catalog.typenames import hidden_schema, user_type_name, visible_types
 from shardforge.sql.stored.expressions import bind_stored, columns_of
@@ -59,14 +60,19 @@ def _shape(table: Table) -> tuple[tuple[int, str, int, int], ...]:
     return tuple((c.id, c.name, c.type_oid, c.typmod) for c in table.columns)
 
 
+def columns_in(table: Table, text: str) -> frozenset[int]:
+    """The ids of the columns that a stored expression uses."""
+    return _columns_used(text, _shape(table), _Same(table))
+
+
 def columns_of_check(table: Table, check: Check) -> frozenset[int]:
     """The ids of the columns that a check uses."""
-    return _columns_used(check.expression, _shape(table), _Same(table))
+    return columns_in(table, check.expression)
 
 
 def collation_below(table: Table, part: IndexColumn) -> str:
     """The collation that an index column has from its column, or from the columns of its expression."""
-    used = {part.column_id} if part.expression is None else _columns_used(part.expression, _shape(table), _Same(table))
+    used = {part.column_id} if part.expression is None else columns_in(table, part.expression)
     named = {column.collation for column in table.columns if column.id in used and column.collation}
     return named.pop() if len(named) == 1 else ""
 
@@ -77,7 +83,16 @@ def _pretty(text: str, columns: tuple[tuple[int, str, int, int], ...], table: _S
     return expression_text(bind_stored(table.table, text), names, pretty=True)
 
 
-def _timing(constraint: Index | ForeignKey) -> str:
+def _options(index: Index) -> str:
+    options = [_option(*option.split("=", 1)) for option in index.options]
+    return f" WITH ({', '.join(options)})" if options else ""
+
+
+def _option(name: str, value: str) -> str:
+    return f"{name}={value if quote_identifier(value) == value else quote_literal(value)}"
+
+
+def _timing(constraint: Index | ForeignKey | Trigger) -> str:
     if not constraint.deferrable:
         return ""
     return " DEFERRABLE INITIALLY DEFERRED" if constraint.initially_deferred else " DEFERRABLE"
@@ -135,18 +150,7 @@ class Definitions:
 
     def index(self, table: Table, index: Index, *, pretty: bool = False, qualified: bool = True) -> str:
         """CREATE INDEX as a statement."""
-        columns = []
-        for part in index.columns:
-            text = self.index_column(table, part, pretty=pretty)
-            if part.collation:
-                text += f" COLLATE {self.collation(part.collation)}"
-            if part.operator_class:
-                text += f" {self._operator_class(index.method, part)}"
-            if part.descending:
-                text += " DESC" if part.nulls_first else " DESC NULLS LAST"
-            elif part.nulls_first:
-                text += " NULLS FIRST"
-            columns.append(text)
+        columns = [self._index_element(table, index, part, pretty=pretty) for part in index.columns]
         on = quote_qualified(*self._snapshot.qualified_name(table)) if qualified else self.name(table)
         if table.partitioning is not None:
             on = f"ONLY {on}"
@@ -158,12 +162,21 @@ class Definitions:
             text += f" INCLUDE ({_column_list(table, index.include)})"
         if index.nulls_not_distinct:
             text += " NULLS NOT DISTINCT"
-        if index.options:
-            options = (option.split("=", 1) for option in index.options)
-            text += " WITH (" + ", ".join(f"{name}='{value}'" for name, value in options) + ")"
+        text += _options(index)
         if index.predicate is not None:
             text += f" WHERE {self.expression(table, index.predicate, pretty=pretty)}"
         return text
+
+    def _index_element(self, table: Table, index: Index, part: IndexColumn, *, pretty: bool) -> str:
+        """A key column with its collation, operator class and order."""
+        text = self.index_column(table, part, pretty=pretty)
+        if part.collation:
+            text += f" COLLATE {self.collation(part.collation)}"
+        if part.operator_class:
+            text += f" {self._operator_class(index.method, part)}"
+        if part.descending:
+            return text + (" DESC" if part.nulls_first else " DESC NULLS LAST")
+        return text + (" NULLS FIRST" if part.nulls_first else "")
 
     def _operator_class(self, method: str, part: IndexColumn) -> str:
         known = class_of(method, part)
@@ -218,11 +231,11 @@ class Definitions:
         for part, operator in zip(index.columns, index.exclusion, strict=True):
             row = pgdata.operator_by_oid(operator)
             assert row is not None, "the operator is one of PostgreSQL's"
-            of_class = f" {quote_identifier(part.operator_class)}" if part.operator_class else ""
-            parts.append(f"{self.index_column(table, part, pretty=pretty)}{of_class} WITH {row.oprname}")
+            parts.append(f"{self._index_element(table, index, part, pretty=pretty)} WITH {row.oprname}")
         text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
         if index.include:
             text += f" INCLUDE ({_column_list(table, index.include)})"
+        text += _options(index)
         if index.predicate is not None:
             text += f" WHERE ({self.expression(table, index.predicate, pretty=pretty)})"
         return text + _timing(index)
@@ -264,7 +277,8 @@ class Definitions:
         """The clause of the constraint with an oid."""
         found = self._snapshot.parts.constraints.get(oid)
         if found is None:
-            return None
+            _, trigger = self._snapshot.parts.triggers.get(oid, (None, None))  # it has the oid of its constraint
+            return f"TRIGGER{_timing(trigger)}" if trigger is not None and trigger.constraint else None
         holder, part = found
         if isinstance(holder, Domain):
             assert isinstance(part, Check), "a domain has no others"

@@ -28,7 +28,7 @@ def body_text(routine: Routine) -> str:
 
 def standard_body(routine: Routine) -> str:
     """RETURN or BEGIN ATOMIC."""
-    if not routine.source.endswith(";\n"):
+    if routine.source and not routine.source.endswith(";\n"):
         return f"RETURN {routine.source.removeprefix('SELECT ')}"
     lines = "".join(f" {line}\n" for line in routine.source.splitlines())
     return f"BEGIN ATOMIC\n{lines}END"

@@ -18,7 +18,7 @@ from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.range_calls import is_constructor
-from shardforge.sql.catalog.collations import BYTE_ORDERS
+from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
@@ -167,8 +167,9 @@ class _Printer:
                 word = "ANY" if e.use_or else "ALL"
                 left, right = self._inner(e.left, e), self._inner(e.array, e)
                 return self._outer(f"{left} {operator} {word} ({right})")
-            case tree.Collated(collation=name) if name in BYTE_ORDERS:
-                return self._outer(f"{self._inner(e.arg, e)} COLLATE {quote_identifier(name)}")
+            case tree.Collated(collation=name):
+                collation = quote_qualified("pg_catalog" if own_oid(name) else None, name)
+                return self._outer(f"{self._inner(e.arg, e)} COLLATE {collation}")
             case tree.RowCompare():
                 return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
             case _:
