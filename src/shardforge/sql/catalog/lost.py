@@ -24,6 +24,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.storedtypes import COMPOSITE_OIDS
 
@@ -63,6 +64,7 @@ def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) ->
 def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described], list[tuple[int, str]]]:
     """The descriptors without relations that have a column of a type that is lost; which these are."""
     types = {described.id for _, _, described in found if isinstance(described, UserType)}
+    types |= {domain.id for domain in INFORMATION_DOMAINS}
     kept: list[Described] = []
     unreadable = []
     for kind, database, described in found:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Index, Sequence, Table, Trigger, View
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
 Constraint = Index | Check | ForeignKey
 Holder = Table | Domain
@@ -22,7 +23,7 @@ class Parts:
         """By the oid of the type, and by that of the array over it."""
         self.owned_sequences: dict[tuple[int, int], Sequence] = {}
         """By table and column: the first one that belongs to it."""
-        for domain in domains:
+        for domain in (*INFORMATION_DOMAINS, *domains):
             self.constraints.update((check.oid, (domain, check)) for check in domain.checks)
         for relation in relations:
             if isinstance(relation, Sequence):

@@ -46,6 +46,7 @@ from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import PREDEFINED
 from shardforge.sql.catalog.routines import RoutineIndex
+from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.catalog.usertypes import UserTypes
 from shardforge.sql.pgdata import INFORMATION_SCHEMA as INFORMATION
 from shardforge.sql.pgdata import extension_of
@@ -55,7 +56,6 @@ from shardforge.storedtypes import is_composite
 _versions = count(1)
 
 PG_CATALOG: Final = 11
-INFORMATION_SCHEMA: Final = 13000
 PG_TOAST: Final = 99
 
 TEMPORARY_PREFIX: Final = "pg_temp_"

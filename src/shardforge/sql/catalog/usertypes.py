@@ -7,8 +7,10 @@ only as part of theirs.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, EnumLabel, RangeType, UserType
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.storedtypes import RANGE_OIDS, multirange_of
 
 
@@ -23,8 +25,14 @@ def base_of(oid: int) -> int:
     return oid & (~3 if oid in RANGE_OIDS else ~1)
 
 
+_SYSTEM: Final = {domain.id: domain for domain in INFORMATION_DOMAINS}
+_SYSTEM_NAMES: Final = {
+    (domain.schema_id, "_" * array + domain.name): domain.id + array for domain in _SYSTEM.values() for array in (0, 1)
+}
+
+
 class UserTypes:
-    """An immutable set of types."""
+    """An immutable set of types. The domains of information_schema are found in it, but not listed."""
 
     __slots__ = ("_by_id", "_committed", "_named")
 
@@ -52,11 +60,12 @@ class UserTypes:
 
     def get(self, oid: int) -> UserType | None:
         """The type with an oid, or the one that an array or multirange type belongs to."""
-        return self._by_id.get(base_of(oid))
+        base = base_of(oid)
+        return self._by_id.get(base) or _SYSTEM.get(base)
 
     def named(self, schema_id: int, name: str) -> int:
         """The oid of the type of that name, arrays among them; 0 for none."""
-        found = self._named.get((schema_id, name), 0)
+        found = self._named.get((schema_id, name)) or _SYSTEM_NAMES.get((schema_id, name), 0)
         if found or not name.startswith("_"):
             return found
         for known in self:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, CompositeType, Domain, Enum, RangeType, Schema, UserType
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import types_below, visible_types
 from shardforge.sql.ddl.context import Ddl, Node
@@ -76,6 +77,13 @@ def own_type_named(ddl: Ddl, names: Sequence[str]) -> UserType:
     found = ddl.catalog.type_by_id(type_oid(ddl, names))
     if found is None:
         raise unsupported("GRANT on a type of PostgreSQL, or on a row type")
+    return _changeable(found)
+
+
+def _changeable(found: UserType) -> UserType:
+    """Raises: 42501 for a domain of information_schema."""
+    if found in INFORMATION_DOMAINS:
+        raise QueryError(f'permission denied: "{found.name}" is a type of the system', "42501")
     return found
 
 
@@ -98,7 +106,7 @@ async def altered_type(ddl: Ddl, names: Sequence[str], kind: type[Kind] | None =
             "42809",
             hint=f"You can alter type {shown_type(ddl, found.id)}, which will alter the array type as well.",
         )
-    known: Any = found
+    known: Any = _changeable(found)
     locked: Kind = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
     return locked
 
@@ -141,7 +149,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
             "2BP01",
             hint=f"You can drop {owner} instead.",
         )
-    return found
+    return _changeable(found)
 
 
 # ---- the type itself -----------------------------------------------------------------------------

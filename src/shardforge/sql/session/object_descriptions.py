@@ -52,7 +52,8 @@ def _column(catalog: CatalogFunctions, oid: int, number: int) -> str | None:
 
 
 def _constraint(catalog: CatalogFunctions, oid: int) -> str | None:
-    found = catalog.snapshot.parts.constraints.get(oid)
+    parts = catalog.snapshot.parts
+    found = parts.constraints.get(oid) or parts.triggers.get(oid)  # a constraint trigger has its constraint's oid
     if found is None:
         return None
     holder, part = found

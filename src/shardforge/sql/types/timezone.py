@@ -15,7 +15,8 @@ import io
 import re
 import struct
 import zoneinfo
-from typing import Protocol
+from collections.abc import Iterator
+from typing import NamedTuple, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql.types.datetime_calendar import USECS_PER_DAY, days_of
@@ -258,17 +259,47 @@ def dynamic_offset_of_local(abbreviation: str, zone: Zone, local: int) -> int:
 
 def meaning_at(abbreviation: str, zone: Zone, micros: int) -> int | None:
     """Seconds east that `abbreviation` last meant in `zone` at or before a UTC moment, else first after."""
+    found = _use_at(abbreviation, zone, micros)
+    return None if found is None else found.offset
+
+
+def abbreviations_at(micros: int) -> Iterator[tuple[str, int, bool]]:
+    """(abbreviation, seconds east, daylight saving) of every abbreviation at a UTC moment, in alphabetical order."""
+    for abbreviation in sorted(FIXED.keys() | DYNAMIC.keys()):
+        if abbreviation in FIXED:
+            yield abbreviation.upper(), *FIXED[abbreviation]
+            continue
+        zone = require_zone(DYNAMIC[abbreviation])
+        found = _use_at(abbreviation, zone, micros)
+        if found is not None:
+            yield found.abbreviation, found.offset, found.is_dst
+        else:
+            is_dst = isinstance(zone, NamedZone) and zone.saves_daylight_at(micros)
+            yield abbreviation.upper(), zone.offset_at(micros), is_dst
+
+
+class _Transition(NamedTuple):
+    """A change of a zone's offset."""
+
+    start: int
+    """The Unix second."""
+    offset: int
+    is_dst: bool
+    abbreviation: str
+
+
+def _use_at(abbreviation: str, zone: Zone, micros: int) -> _Transition | None:
     wanted = abbreviation.upper()
-    uses = [(start, offset) for start, offset, name in _history(zone.name) if name == wanted]
+    uses = [transition for transition in _history(zone.name) if transition.abbreviation == wanted]
     if not uses:
         return None
     moment = micros // 1_000_000 + _UNIX_SHIFT
-    return next((offset for start, offset in reversed(uses) if start <= moment), uses[0][1])
+    return next((use for use in reversed(uses) if use.start <= moment), uses[0])
 
 
 @functools.lru_cache(maxsize=64)
-def _history(name: str) -> tuple[tuple[int, int, str], ...]:
-    """(Unix second, seconds east, abbreviation) of every stored transition of a named zone."""
+def _history(name: str) -> tuple[_Transition, ...]:
+    """Every stored transition of a named zone."""
     data = _zone_file(name)
     isut, isstd, leap, times, types, chars = struct.unpack_from(">6l", data, 20)
     at = 44 + times * 5 + types * 6 + chars + leap * 8 + isstd + isut
@@ -280,9 +311,8 @@ def _history(name: str) -> tuple[tuple[int, int, str], ...]:
     names = data[at + types * 6 : at + types * 6 + chars]
     kinds = [struct.unpack_from(">lbB", data, at + 6 * i) for i in range(types)]
 
-    def label(index: int) -> str:
-        return names[index : names.index(b"\0", index)].decode("ascii")
+    def transition(start: int, kind: int) -> _Transition:
+        offset, is_dst, label = kinds[kind]
+        return _Transition(start, offset, bool(is_dst), names[label : names.index(b"\0", label)].decode("ascii"))
 
-    first = [(-(2**62), kinds[0][0], label(kinds[0][2]))]
-    rest = [(s, kinds[k][0], label(kinds[k][2])) for s, k in zip(starts, which, strict=True)]
-    return tuple(first + rest)
+    return (transition(-(2**62), 0), *map(transition, starts, which))

@@ -22,6 +22,7 @@ _MODULES = (
     "information_columns",
     "information_constraints",
     "information_domains",
+    "information_routines",
     "information_tables",
     "large_objects",
     "listings",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.functions.system_columns import xid_of
 from shardforge.sql.types.network import client_address
-from shardforge.sql.types.timezone import NamedZone, find_zone, zone_names
+from shardforge.sql.types.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, rows_of
 
@@ -168,3 +168,10 @@ def pg_timezone_names(ctx: VirtualContext) -> Iterator[Record]:
             "utc_offset": Interval(0, 0, zone.offset_at(moment) * 1_000_000),
             "is_dst": isinstance(zone, NamedZone) and zone.saves_daylight_at(moment),
         }
+
+
+@rows_of("pg_timezone_abbrevs")
+def pg_timezone_abbrevs(ctx: VirtualContext) -> Iterator[Record]:
+    """The abbreviations that input accepts, with their meaning at the statement's time."""
+    for abbreviation, offset, is_dst in abbreviations_at(ctx.statement_us):
+        yield {"abbrev": abbreviation, "utc_offset": Interval(0, 0, offset * 1_000_000), "is_dst": is_dst}

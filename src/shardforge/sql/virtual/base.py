@@ -63,8 +63,6 @@ EMPTY: Final = frozenset(
         "pg_transform",
         "pg_user_mapping",
         "pg_user_mappings",
-        "column_column_usage",
-        "user_defined_types",
     }
 )
 

@@ -9,6 +9,7 @@ from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWN, Descent
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of
@@ -40,7 +41,7 @@ def _constraint(schema: int, **fields: Any) -> Record:
 
 @rows_of("pg_constraint")
 def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
-    """Primary keys, unique and exclusion constraints, checks and foreign keys of every table, checks of domains."""
+    """The keys, checks and foreign keys of tables, constraint triggers, and the checks of domains."""
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             if index.constraint:
@@ -49,7 +50,20 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
             yield _check(table, check, _parent_has(ctx.snapshot, table, check))
         for key in table.foreign_keys:
             yield _foreign_key(ctx.snapshot, table, key)
-    for domain in ctx.snapshot.domains():
+    for relation in ctx.snapshot.triggered():
+        for trigger in relation.triggers:
+            if trigger.constraint:
+                yield _constraint(
+                    relation.schema_id,
+                    conrelid=relation.id,
+                    oid=trigger.oid,
+                    conname=trigger.name,
+                    contype="t",
+                    condeferrable=trigger.deferrable,
+                    condeferred=trigger.initially_deferred,
+                    connoinherit=True,
+                )
+    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         for check in domain.checks:
             yield _constraint(
                 domain.schema_id,
@@ -63,7 +77,7 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
-    columns = tuple(part.column_id for part in index.columns) + index.include
+    columns = tuple(part.column_id for part in index.columns)
     return _constraint(
         table.schema_id,
         conrelid=table.id,
@@ -155,6 +169,7 @@ def _foreign_key(snapshot: CatalogSnapshot, table: Table, key: ForeignKey) -> Re
         **({"conislocal": False, "coninhcount": 1, "conparentid": key.parent} if key.parent else {}),
         conkey=Array(key.columns),
         confkey=Array(key.target_columns),
+        confdelsetcols=Array(key.delete_columns) if key.delete_columns else None,
         conpfeqop=Array(tuple(mixed)),
         conppeqop=Array(tuple(left)),
         conffeqop=Array(tuple(right)),

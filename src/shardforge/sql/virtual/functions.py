@@ -11,7 +11,8 @@ from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import inputs, operator_row, row_of
-from shardforge.sql.catalog.snapshot import INFORMATION_SCHEMA, PG_CATALOG
+from shardforge.sql.catalog.snapshot import PG_CATALOG
+from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of

@@ -10,6 +10,7 @@ from typing import Final
 
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
@@ -140,7 +141,7 @@ def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
             yield {**place, "constraint_name": check.name, "check_clause": clause}
         for name, column in _not_null(table):
             yield {**place, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
-    for domain in ctx.snapshot.domains():
+    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         for check in domain.checks:
             yield {
                 "constraint_catalog": ctx.snapshot.database.name,

@@ -1,4 +1,4 @@
-"""information_schema: domains and domain_constraints.
+"""information_schema: domains, domain_constraints and user_defined_types.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """
@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.base import Record, rows_of
-from shardforge.sql.virtual.information_columns import facts_below
 from shardforge.sql.virtual.information_tables import INFORMATION
+from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
 
 
@@ -21,16 +23,17 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
     """Domains, with the types below them."""
     definitions = Definitions(ctx.snapshot, ctx.search_path)
     database = ctx.snapshot.database.name
-    for domain in ctx.snapshot.domains():
+    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         facts = facts_below(ctx, domain)
-        if facts["data_type"] == "ARRAY":
-            facts["data_type"] = format_type(domain.type_oid, None)
+        if facts["data_type"] == "ARRAY":  # this view alone spells an array out
+            built_in = facts["udt_schema"] == "pg_catalog"
+            facts["data_type"] = format_type(domain.type_oid, None) if built_in else "USER-DEFINED"
         yield {
             "domain_catalog": database,
             "domain_schema": schema_name(ctx, domain.schema_id),
             "domain_name": domain.name,
             **facts,
-            "udt_catalog": database,
+            **collation_facts(ctx, domain.collation or ("C" if domain.type_oid == oids.NAME else "")),
             "domain_default": None if domain.default is None else definitions.visible(domain.default),
             "dtd_identifier": "1",
         }
@@ -40,7 +43,7 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
 def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """The CHECKs of domains."""
     database = ctx.snapshot.database.name
-    for domain in ctx.snapshot.domains():
+    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         schema = schema_name(ctx, domain.schema_id)
         for check in domain.checks:
             yield {
@@ -53,3 +56,16 @@ def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 "is_deferrable": "NO",
                 "initially_deferred": "NO",
             }
+
+
+@rows_of("user_defined_types", INFORMATION)
+def user_defined_types(ctx: VirtualContext) -> Iterator[Record]:
+    """Composite types."""
+    for composite in ctx.snapshot.user_types.composites():
+        yield {
+            "user_defined_type_catalog": ctx.snapshot.database.name,
+            "user_defined_type_schema": schema_name(ctx, composite.schema_id),
+            "user_defined_type_name": composite.name,
+            "user_defined_type_category": "STRUCTURED",
+            "is_instantiable": "YES",
+        }

@@ -1,4 +1,4 @@
-"""information_schema: catalog name, schemata, tables, views, sequences, routines, roles.
+"""information_schema: catalog name, schemata, tables, views, sequences, roles.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """
@@ -6,16 +6,13 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cache
 from typing import Final
 
-from shardforge.sql import pgdata
 from shardforge.sql.bind.view_targets import is_updatable
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.routines import Known
 from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.types.registry import find_type, format_type
+from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.base import Record, all_tables, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
 
@@ -152,88 +149,6 @@ def sequences(ctx: VirtualContext) -> Iterator[Record]:
             "increment": str(s.increment),
             "cycle_option": yes_no(s.cycle),
         }
-
-
-@cache
-def _routines() -> tuple[Record, ...]:
-    rows = []
-    for p in pgdata.procs():
-        if p.prokind not in "fp":
-            continue
-        result = find_type(p.prorettype)
-        array = result is not None and result.element and result.length == -1
-        rows.append(
-            {
-                "specific_schema": "pg_catalog",
-                "specific_name": f"{p.proname}_{p.oid}",
-                "routine_schema": "pg_catalog",
-                "routine_name": p.proname,
-                "routine_type": "FUNCTION",
-                "data_type": "ARRAY" if array else format_type(p.prorettype),
-                "type_udt_schema": "pg_catalog",
-                "type_udt_name": None if result is None else result.name,
-                "routine_body": "EXTERNAL",
-                "external_name": p.prosrc,
-                "external_language": p.prolang.upper(),
-                "parameter_style": "GENERAL",
-                "is_deterministic": yes_no(p.provolatile == "i"),
-                "sql_data_access": "MODIFIES",
-                "is_null_call": yes_no(p.proisstrict),
-                "schema_level_routine": "YES",
-                "max_dynamic_result_sets": 0,
-                "security_type": "INVOKER",
-                "as_locator": "NO",
-                "is_udt_dependent": "NO",
-                "dtd_identifier": "0",
-            }
-        )
-    return tuple(rows)
-
-
-@rows_of("routines", INFORMATION)
-def routines(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's functions, and the database's own."""
-    name = ctx.snapshot.database.name
-    own = [_own_routine(ctx, known) for known in ctx.snapshot.routines]
-    for record in (*_routines(), *own):
-        yield {
-            **record,
-            "specific_catalog": name,
-            "routine_catalog": name,
-            "type_udt_catalog": name,
-        }
-
-
-def _own_routine(ctx: VirtualContext, known: Known) -> Record:
-    routine, row = known
-    result = find_type(row.prorettype)
-    inside = result is not None and result.kind != "e"
-    array = result is not None and result.element and result.length == -1
-    data_type = "ARRAY" if array else format_type(row.prorettype) if inside else "USER-DEFINED"
-    procedure = routine.kind == "p"
-    return {
-        "specific_schema": schema_name(ctx, routine.schema_id),
-        "specific_name": f"{routine.name}_{routine.id}",
-        "routine_schema": schema_name(ctx, routine.schema_id),
-        "routine_name": routine.name,
-        "routine_type": "PROCEDURE" if procedure else "FUNCTION",
-        "data_type": None if procedure else data_type,
-        "type_udt_schema": None if procedure else "pg_catalog",
-        "type_udt_name": None if procedure or result is None else result.name,
-        "routine_body": "SQL" if routine.language == "sql" else "EXTERNAL",
-        "routine_definition": routine.source,
-        "external_language": routine.language.upper(),
-        "parameter_style": "GENERAL",
-        "is_deterministic": yes_no(routine.volatility == "i"),
-        "sql_data_access": "MODIFIES",
-        "is_null_call": None if procedure else yes_no(routine.strict),
-        "schema_level_routine": "YES",
-        "max_dynamic_result_sets": 0,
-        "security_type": "DEFINER" if routine.security_definer else "INVOKER",
-        "as_locator": "NO",
-        "is_udt_dependent": "NO",
-        "dtd_identifier": "0",
-    }
 
 
 @rows_of("enabled_roles", INFORMATION)

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind import BindEnvironment, NameUses
 from shardforge.sql.bind.families import has_children
 from shardforge.sql.bind.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
@@ -417,9 +417,8 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     if known is not None:
         return known
     keys: set[int] = set()
-    environment = BindEnvironment(
-        catalog=snapshot, search_path=view.search_path, settings=ctx.settings, grouping_keys=keys
-    )
+    # With `names`, the query is bound as a definition: policies and unpopulated views below it raise no error.
+    environment = BindEnvironment(snapshot, view.search_path, ctx.settings, names=NameUses(), grouping_keys=keys)
     query = bind_view(Scope(Shared(environment)), view)
     entries = [
         f"{{TARGETENTRY :resno {number} :resname {output.name} :ressortgroupref 0 :resorigtbl {output.table}"

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.types import oids
+from shardforge.sql.virtual.base import Record, all_tables, rows_of
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 
@@ -35,8 +36,18 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
             "conflicts": 0,
             "temp_files": 0,
             "temp_bytes": 0,
+            "blk_read_time": 0.0,
+            "blk_write_time": 0.0,
             "stats_reset": ctx.started_us,
         }
+
+
+@rows_of("pg_stat_database_conflicts")
+def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
+    """Queries that were cancelled for the sake of recovery: a replica never cancels one to apply its log."""
+    causes = ("confl_tablespace", "confl_lock", "confl_snapshot", "confl_bufferpin", "confl_deadlock")
+    for database in ctx.snapshot.databases():
+        yield {"datid": database.id, "datname": database.name, **dict.fromkeys(causes, 0)}
 
 
 @rows_of("pg_stat_user_tables")
@@ -116,8 +127,10 @@ def pg_statio_sequences(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_bgwriter")
 def pg_stat_bgwriter(ctx: VirtualContext) -> Iterator[Record]:
-    """There are no checkpoints: the log makes every commit durable."""
-    yield {"checkpoints_timed": 0, "checkpoints_req": 0, "buffers_checkpoint": 0, "stats_reset": ctx.started_us}
+    """There are no checkpoints and no shared buffers, so all counts are 0: the log makes every commit durable."""
+    columns = all_tables()["pg_catalog", "pg_stat_bgwriter"].columns
+    zeros = {column.name: 0.0 if column.type_oid == oids.FLOAT8 else 0 for column in columns}
+    yield {**zeros, "stats_reset": ctx.started_us}
 
 
 @rows_of("pg_stat_archiver")

@@ -16,6 +16,7 @@ from shardforge.sql.catalog.object_names import objects
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import PG_CATALOG
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, rows_of
@@ -277,7 +278,7 @@ def pg_type(ctx: VirtualContext) -> Iterator[Record]:
             yield _row_type(relation, array=True)
     for enum in ctx.snapshot.enums():
         yield from _enum_type(ctx, enum)
-    for domain in ctx.snapshot.domains():
+    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         yield from _domain_type(ctx, domain)
     for composite in ctx.snapshot.user_types.composites():
         acl = list_text(ctx.snapshot, composite.acl)

@@ -1,0 +1,100 @@
+"""How the views of information_schema describe a type: its name, schema, length, precision and collation.
+
+Source: PostgreSQL 15, src/backend/catalog/information_schema.sql (_pg_char_max_length and its kin).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.sql.catalog.collations import own_oid
+from shardforge.sql.catalog.descriptors import Domain
+from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.usertypes import named_types
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import find_type, format_type
+from shardforge.sql.virtual.base import Record
+from shardforge.sql.virtual.listings import schema_name
+
+_INTEGERS: Final = {oids.INT2: 16, oids.INT4: 32, oids.INT8: 64}
+_FLOATS: Final = {oids.FLOAT4: 24, oids.FLOAT8: 53}
+_TIMES: Final = frozenset({oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIMETZ})
+
+
+def type_names(ctx: VirtualContext, oid: int, prefix: str = "udt") -> Record:
+    """`data_type`, and the catalog, schema and name of a type in the columns that begin with `prefix`."""
+    schema, name, is_array = _located(ctx, oid)
+    plain = format_type(oid, None) if schema == "pg_catalog" else "USER-DEFINED"
+    return {
+        "data_type": "ARRAY" if is_array else plain,
+        f"{prefix}_catalog": ctx.snapshot.database.name,
+        f"{prefix}_schema": schema,
+        f"{prefix}_name": name,
+    }
+
+
+def _located(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
+    """(schema, name, whether it is an array) of any type."""
+    snapshot = ctx.snapshot
+    own = snapshot.type_by_id(oid)
+    if own is not None:
+        is_array = bool(oid % 2)
+        name = next(name for name, known in named_types(own) if known == oid - is_array)
+        name = snapshot.user_types.array_name(own.schema_id, name) if is_array else name
+        return schema_name(ctx, own.schema_id), name, is_array
+    relation = snapshot.parts.row_types.get(oid)
+    if relation is not None:
+        is_array = oid != relation.type_oid
+        return schema_name(ctx, relation.schema_id), "_" * is_array + relation.name, is_array
+    extension = snapshot.extensions.owner_of(oid)
+    schema = "pg_catalog" if extension is None else schema_name(ctx, extension.schema_id)
+    found = find_type(oid)
+    return (schema, "", False) if found is None else (schema, found.name, bool(found.element) and found.length == -1)
+
+
+def type_facts(ctx: VirtualContext, oid: int, typmod: int) -> Record:
+    """The names of a type, with its length or precision."""
+    return type_names(ctx, oid) | _sizes(oid, typmod)
+
+
+def facts_below(ctx: VirtualContext, domain: Domain) -> Record:
+    """`type_facts` of the type that a domain is made of."""
+    return type_facts(ctx, domain.parent or domain.type_oid, domain.typmod)
+
+
+def _sizes(oid: int, typmod: int) -> Record:
+    if oid in (oids.BPCHAR, oids.VARCHAR) and typmod >= 0:
+        return {"character_maximum_length": typmod - 4, "character_octet_length": (typmod - 4) * 4}
+    if oid in (oids.BPCHAR, oids.VARCHAR, oids.TEXT):
+        return {"character_octet_length": 2**30}
+    if oid in (oids.BIT, oids.VARBIT) and typmod >= 0:
+        return {"character_maximum_length": typmod}
+    if oid in _INTEGERS:
+        return {"numeric_precision": _INTEGERS[oid], "numeric_precision_radix": 2, "numeric_scale": 0}
+    if oid in _FLOATS:
+        return {"numeric_precision": _FLOATS[oid], "numeric_precision_radix": 2}
+    if oid == oids.NUMERIC:
+        if typmod < 0:
+            return {"numeric_precision_radix": 10}
+        precision, scale = (typmod - 4) >> 16 & 0xFFFF, ((typmod - 4) & 0x7FF ^ 1024) - 1024
+        return {"numeric_precision": precision, "numeric_precision_radix": 10, "numeric_scale": scale}
+    if oid == oids.DATE:
+        return {"datetime_precision": 0}
+    if oid in _TIMES:
+        return {"datetime_precision": typmod if typmod >= 0 else 6}
+    if oid == oids.INTERVAL:
+        digits, fields = typmod & 0xFFFF, format_type(oid, typmod).partition(" ")[2]
+        return {"datetime_precision": 6 if digits == 0xFFFF else digits, "interval_type": fields.upper() or None}
+    return {}
+
+
+def collation_facts(ctx: VirtualContext, kept: str) -> Record:
+    """The columns that name a collation; none for the default one."""
+    if kept in ("", "default"):
+        return {}
+    found = ctx.snapshot.objects.get(own_oid(kept))
+    return {
+        "collation_catalog": ctx.snapshot.database.name,
+        "collation_schema": "pg_catalog" if found is None else schema_name(ctx, found.schema_id),
+        "collation_name": kept if found is None else found.name,
+    }
