@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
+from shardforge.sql.session.parameters import usable
 from shardforge.sql.session.search_path import names_in
 from shardforge.sql.session.settings import Settings
 from tests.inprocess import run, running_node, session_of
@@ -125,7 +126,7 @@ def test_dotted_names_belong_to_the_application() -> None:
     settings.set("myapp.tenant", "blue")
     assert settings.show("myapp.tenant") == "blue"
     settings.end_transaction(committed=False)
-    assert settings.get("myapp.tenant") is None
+    assert (settings.get("myapp.tenant"), settings.get("myapp.other")) == ("", None)
 
 
 @pytest.mark.parametrize(
@@ -178,3 +179,10 @@ async def test_a_table_is_found_at_the_end_of_a_long_search_path() -> None:
         path = ", ".join(f"tenant_{number}" for number in range(30_000))
         await run(session, f"SELECT set_config('search_path', '{path}, last', false)")
         assert await run(session, "SELECT *, current_schema() FROM t") == [(7, "last")]
+
+
+def test_a_session_begins_with_the_stored_values_that_it_can_use() -> None:
+    stored = {"statement_timeout": "5 min", "DateStyle": "dmy", "extra_float_digits": "many", "app.tenant": "7"}
+    settings = Settings(usable(stored))
+    assert (settings.statement_timeout_ms, settings.datestyle, settings.extra_float_digits) == (300_000, "ISO, DMY", 1)
+    assert settings.show("app.tenant") == "7"

@@ -27,7 +27,7 @@ from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.session.belongings import belongings_of
 from shardforge.sql.session.identity import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.parameters import normalized
+from shardforge.sql.session.parameters import normalized, usable
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings import Settings
 from shardforge.telemetry import Telemetry
@@ -266,7 +266,7 @@ class Sessions:
             "is_superuser": "on" if role.superuser else "off",
             "ssl": "on" if self.config.security.tls_certificate else "off",
             "shardforge.consistency_level": self.config.replication.consistency_level,
-            **{name: value for name, value in own.items() if name.lower() not in IDENTITY},
+            **{name: value for name, value in usable(own).items() if name.lower() not in IDENTITY},
             **(_STANDBY if instance.reads_past else {}),
         }
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.progress import Progress
+from shardforge.sql.pgdata import SettingRow
 from shardforge.sql.types.base import TypeSettings
 
 if TYPE_CHECKING:
@@ -43,11 +44,24 @@ class Activity(NamedTuple):
     ssl_cipher: str | None = None
 
 
+class Setting(NamedTuple):
+    """A run-time parameter of a session. `shown` has a unit; `value`, `default` and `reset` count that of `row`."""
+
+    name: str
+    shown: str
+    value: str
+    default: str
+    reset: str
+    read_only: bool
+    row: SettingRow | None
+    """What PostgreSQL knows of it."""
+
+
 class VirtualSettings(TypeSettings, Protocol):
     """The session's settings."""
 
-    def all(self) -> Sequence[tuple[str, str, str]]:
-        """(name, value, description) of what pg_settings shows."""
+    def all(self) -> Sequence[Setting]:
+        """Every parameter, by name."""
         ...
 
 

@@ -17,7 +17,6 @@ from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
-from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.ddl.context import Ddl, Node
@@ -29,6 +28,7 @@ from shardforge.sql.ddl.names import (
     strings,
 )
 from shardforge.sql.ddl.routine_uses import uses_of
+from shardforge.sql.ddl.set_clauses import stored_setting
 from shardforge.sql.ddl.view_query import DependentViews, resolved_source
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.routines.compilation import Types
@@ -141,27 +141,7 @@ def _result(ddl: Ddl, node: Node, parameters: Sequence[Parameter]) -> tuple[int,
     return result, bool(written.get("setof")), domain
 
 
-def _setting(node: Node) -> tuple[str, str | None]:
-    """(name, value) of a SET clause; None for RESET."""
-    if node["kind"] != "VAR_SET_VALUE":
-        return node.get("name", ""), None
-    values = []
-    for arg in node["args"]:
-        constant = arg.get("A_Const", {})
-        if "sval" in constant:
-            values.append(constant["sval"].get("sval", ""))
-        elif "ival" in constant:
-            values.append(str(constant["ival"].get("ival", 0)))
-        elif "fval" in constant:
-            values.append(constant["fval"]["fval"])
-        else:
-            raise unsupported("this kind of value in SET")
-    if node["name"] == "search_path":
-        values = [quote_identifier(value) for value in values]
-    return node["name"], ", ".join(values)
-
-
-def _attributes(options: list[Node], routine: Routine) -> Routine:
+def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
     """The routine with what the options say, but for its language and body."""
     for option in options:
         name, arg = option["DefElem"]["defname"], option["DefElem"].get("arg", {})
@@ -184,8 +164,8 @@ def _attributes(options: list[Node], routine: Routine) -> Routine:
                 raise QueryError(f"{name.upper()} must be positive", "22023")
             routine = replace(routine, **{name: number})
         elif name == "set":
-            key, value = _setting(arg["VariableSetStmt"])
-            kept = [pair for pair in routine.settings if pair[0] != key and key]
+            key, value = stored_setting(ddl, arg["VariableSetStmt"])
+            kept = [pair for pair in routine.settings if pair[0].lower() != key.lower() and key]
             routine = replace(routine, settings=tuple(kept if value is None else [*kept, (key, value)]))
         elif name in ("window", "support", "transform"):
             raise unsupported(f"{name.upper()} of a function")
@@ -259,7 +239,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
         library=library,
         cost=1.0 if language in OF_SYMBOLS else 100.0,
     )
-    routine = _attributes(node.get("options", []), routine)
+    routine = _attributes(ddl, node.get("options", []), routine)
     if language in OF_SYMBOLS:
         call_of(routine)
     await put_routine(ddl, routine, replaces=bool(node.get("replace")))
@@ -431,5 +411,5 @@ async def alter_routine(ddl: Ddl, node: Node) -> str:
     """ALTER FUNCTION with options."""
     kind = node["objtype"]
     old = altered_routine(ddl, node["func"], kind)
-    await ddl.put(replace(_attributes(node["actions"], old), version=old.version + 1))
+    await ddl.put(replace(_attributes(ddl, node["actions"], old), version=old.version + 1))
     return f"ALTER {_WORDS[kind].upper()}"

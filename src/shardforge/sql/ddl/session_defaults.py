@@ -14,6 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
 from shardforge.sql.ddl.roles import changeable
+from shardforge.sql.ddl.set_clauses import stored_setting
 
 SUPERUSERS: Final = frozenset({"session_replication_role"})
 """Settings that only superusers may change: without triggers and foreign keys, rows need not be right."""
@@ -53,31 +54,15 @@ async def _set_in_database(ddl: Ddl, node: Node, role: int, tag: str) -> str:
 
 def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, str]:
     """The settings after SET, RESET or RESET ALL."""
-    changed, name = dict(settings), setting.get("name", "")
-    if setting["kind"] == "VAR_RESET_ALL":
-        return {}
-    if setting["kind"] in ("VAR_RESET", "VAR_SET_DEFAULT"):
-        changed.pop(name, None)
-        return changed
-    if setting["kind"] != "VAR_SET_VALUE":
-        raise unsupported("SET FROM CURRENT of a role or database")
-    if name.lower() in SUPERUSERS and ddl.ctx.access is not None:
+    name, value = stored_setting(ddl, setting)
+    key = name.lower()
+    if value is not None and key in SUPERUSERS and ddl.ctx.access is not None:
         raise QueryError(f'permission denied to set parameter "{name}"', "42501")
-    if name.lower() in _FIXED:
-        raise QueryError(_FIXED[name.lower()].format(name), "55P02")
-    changed[name] = ", ".join(_value(arg) for arg in setting["args"])
+    if value is not None and key in _FIXED:
+        raise QueryError(_FIXED[key].format(name), "55P02")
+    changed = {known: kept for known, kept in settings.items() if name and (known == name or known.lower() != key)}
+    if value is None:
+        changed.pop(name, None)
+    else:
+        changed[name] = value
     return changed
-
-
-def _value(node: Node) -> str:
-    constant = node.get("A_Const", {})
-    for kind, key in (("sval", "sval"), ("fval", "fval")):
-        if kind in constant:
-            return str(constant[kind].get(key, ""))
-    if "ival" in constant:
-        return str(constant["ival"].get("ival", 0))
-    if "boolval" in constant:
-        return "on" if constant["boolval"].get("boolval") else "off"
-    if "TypeCast" in node:  # SET TIME ZONE INTERVAL '...'
-        return _value(node["TypeCast"]["arg"])
-    raise unsupported("this kind of value in ALTER ... SET")

@@ -167,6 +167,20 @@ class OpclassRow(NamedTuple):
     """Whose it is; "" for PostgreSQL's own."""
 
 
+class SettingRow(NamedTuple):
+    """A row of pg_settings, without its values. The bounds of a number are in its `unit`."""
+
+    name: str
+    vartype: str
+    unit: str
+    min_val: str
+    max_val: str
+    enumvals: tuple[str, ...]
+    context: str
+    category: str
+    short_desc: str
+
+
 Row = TypeVar("Row")
 
 
@@ -432,3 +446,13 @@ def keywords() -> tuple[tuple[str, str, bool, str, str], ...]:
     """Every keyword: word, category (U, C, T or R), whether it can be a bare label, and both in words."""
     rows = (line.split("\t") for line in _lines("keywords"))
     return tuple((f[0], f[1], f[2] == "t", f[3], f[4]) for f in rows)
+
+
+@cache
+def settings() -> dict[str, SettingRow]:
+    """Every run-time parameter, by its name in lower case."""
+    rows = (line.split("\t") for line in _lines("pg_settings"))
+    return {
+        f[0].lower(): SettingRow(f[0], f[1], f[2], f[3], f[4], tuple(filter(None, f[5].split(","))), f[6], f[7], f[8])
+        for f in rows
+    }

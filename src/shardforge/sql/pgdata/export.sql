@@ -39,6 +39,9 @@ FROM pg_opclass WHERE oid < 16384 ORDER BY oid;
 SELECT colliculocale FROM pg_collation WHERE collprovider = 'i' ORDER BY oid;
 \o keywords.tsv
 SELECT word, upper(catcode), barelabel, catdesc, baredesc FROM pg_get_keywords();
+\o pg_settings.tsv
+SELECT name, vartype, unit, min_val, max_val, array_to_string(enumvals, ','), context, category, short_desc
+FROM pg_settings WHERE name NOT LIKE '%.%' ORDER BY lower(name) COLLATE "C";
 \o ../virtual/data/pg_conversion.tsv
 SELECT oid, conname, connamespace, conowner, conforencoding, contoencoding, conproc::oid, condefault
 FROM pg_conversion WHERE oid < 16384 ORDER BY oid;

@@ -9,21 +9,24 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 from shardforge import copies
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.sql import pgdata
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
 from shardforge.sql.session import tuning
 from shardforge.sql.session.search_path import names_in
+from shardforge.sql.session.setting_values import NoSwitchError, switch, typed_value
 from shardforge.sql.types.encodings import convertible, encoding_named
 from shardforge.sql.types.interval_text import parse_interval
 from shardforge.sql.types.textsearch_names import CONFIGURATIONS
 from shardforge.sql.types.timezone import interval_zone_name, timezone_setting
 from shardforge.sql.types.tokens import TokenPattern
 
-_TIME_UNITS_MS = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_TIME_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +39,6 @@ class Parameter:
     reported: bool = False
     """Sent to the client as ParameterStatus whenever it changes."""
     read_only: bool = False
-    description: str = ""
 
 
 def _text_search(value: str) -> str:
@@ -54,62 +56,49 @@ def _search_path(value: str) -> str:
     return value
 
 
-def _boolean(value: str) -> str:
-    low = value.lower()
-    if low in ("on", "true", "yes", "1", "t", "y"):
-        return "on"
-    if low in ("off", "false", "no", "0", "f", "n"):
-        return "off"
-    raise ValueError
+def _typed(name: str) -> Callable[[str], str]:
+    """Values are checked by the type, unit and bounds that the parameter has in PostgreSQL."""
+    return lambda value: typed_value(pgdata.settings()[name], value)
 
 
-def _milliseconds(value: str) -> str:
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*(us|ms|s|min|h|d)?", value.strip())
-    if match is None:
-        raise ValueError
-    total = round(float(match[1]) * _TIME_UNITS_MS[match[2] or "ms"])
-    if total > 2**31 - 1:
-        raise ValueError
-    for unit in ("d", "h", "min", "s"):
-        size = int(_TIME_UNITS_MS[unit])
-        if total and total % size == 0:
-            return f"{total // size}{unit}"
-    return f"{total}ms" if total else "0"
+def _like_postgresql(name: str, default: str) -> Parameter:
+    return Parameter(name, default, _typed(name))
 
 
 def milliseconds(value: str) -> int:
     """Milliseconds of a kept time value such as "30s"."""
     match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value)
     assert match is not None, "normalized when it was set"
-    return int(int(match[1]) * _TIME_UNITS_MS[match[2] or "ms"])
+    return int(match[1]) * _TIME_UNITS_MS[match[2] or "ms"]
 
 
 def _one_of(*options: str) -> Callable[[str], str]:
     def normalize(value: str) -> str:
-        if value.lower() not in options:
-            raise ValueError
-        return value.lower()
+        for option in options:
+            if option.lower() == value.lower():
+                return option
+        raise ValueError
 
     return normalize
 
 
 def _only_off(value: str) -> str:
     """A switch that cannot be turned on here."""
-    if _boolean(value) != "off":
+    if switch(value) != "off":
         raise ValueError
     return "off"
 
 
 def _with_oids(value: str) -> str:
     """Dumps of PostgreSQL 11 and older turn it off."""
-    if _boolean(value) != "off":
+    if switch(value) != "off":
         raise unsupported("a table declared WITH OIDS")
     return "off"
 
 
 def _no_timeout(value: str) -> str:
     """Dumps of PostgreSQL 17 and newer turn it off."""
-    if _milliseconds(value) != "0":
+    if _typed("statement_timeout")(value) != "0":
         raise unsupported("a transaction_timeout other than 0")
     return "0"
 
@@ -122,17 +111,6 @@ def _integer(low: int, high: int) -> Callable[[str], str]:
         return str(number)
 
     return normalize
-
-
-def _float(value: str) -> str:
-    float(value)
-    return value
-
-
-def _commit_mode(value: str) -> str:
-    """How long a COMMIT must wait at least: here it always waits for the disks of a majority."""
-    low = value.lower()
-    return low if low in ("local", "remote_write", "remote_apply") else _boolean(low)
 
 
 _INTERVAL = re.compile(r"interval\s*'([^']*)'", re.IGNORECASE)
@@ -221,7 +199,7 @@ _TABLE = [
     Parameter("array_nulls", "on", _one_of("on")),
     Parameter("backslash_quote", "safe_encoding", _one_of("safe_encoding")),
     Parameter("bytea_output", "hex", _one_of("hex", "escape")),
-    Parameter("check_function_bodies", "on", _boolean),
+    Parameter("check_function_bodies", "on", switch),
     Parameter("client_encoding", "UTF8", _encoding, reported=True),
     Parameter(
         "client_min_messages",
@@ -229,40 +207,40 @@ _TABLE = [
         _one_of("debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning", "error"),
     ),
     Parameter("DateStyle", "ISO, MDY", lambda value: date_style(value, "ISO, MDY"), reported=True),
-    Parameter("deadlock_timeout", "1s", _milliseconds),
+    _like_postgresql("deadlock_timeout", "1s"),
     Parameter("default_table_access_method", "heap", _one_of("heap")),
     Parameter("default_tablespace", "", _any),
     Parameter("default_text_search_config", "pg_catalog.english", _text_search),
     Parameter("default_toast_compression", "pglz", _one_of("pglz", "lz4")),
-    Parameter("default_transaction_deferrable", "off", _boolean),
+    Parameter("default_transaction_deferrable", "off", switch),
     Parameter("default_transaction_isolation", "read committed", _ISOLATION),
-    Parameter("default_transaction_read_only", "off", _boolean, reported=True),
+    Parameter("default_transaction_read_only", "off", switch, reported=True),
     Parameter("default_with_oids", "off", _with_oids),
-    Parameter("escape_string_warning", "on", _boolean),
+    Parameter("escape_string_warning", "on", switch),
     Parameter("exit_on_error", "off", _only_off),
-    Parameter("extra_float_digits", "1", _integer(-15, 3)),
-    Parameter("hot_standby", "on", _boolean, read_only=True),
-    Parameter("idle_in_transaction_session_timeout", "0", _milliseconds),
-    Parameter("idle_session_timeout", "0", _milliseconds),
+    _like_postgresql("extra_float_digits", "1"),
+    Parameter("hot_standby", "on", switch, read_only=True),
+    _like_postgresql("idle_in_transaction_session_timeout", "0"),
+    _like_postgresql("idle_session_timeout", "0"),
     Parameter("ignore_checksum_failure", "off", _only_off),
-    Parameter("in_hot_standby", "off", _boolean, reported=True, read_only=True),
-    Parameter("integer_datetimes", "on", _boolean, reported=True, read_only=True),
+    Parameter("in_hot_standby", "off", switch, reported=True, read_only=True),
+    Parameter("integer_datetimes", "on", switch, reported=True, read_only=True),
     Parameter(
         "IntervalStyle",
         "postgres",
         _one_of("postgres", "postgres_verbose", "sql_standard", "iso_8601"),
         reported=True,
     ),
-    Parameter("is_superuser", "on", _boolean, reported=True, read_only=True),
+    Parameter("is_superuser", "on", switch, reported=True, read_only=True),
     Parameter("lc_collate", "C", _any, read_only=True),
     Parameter("lc_ctype", "C", _any, read_only=True),
-    Parameter("lc_messages", "C", _one_of("c")),
-    Parameter("lc_monetary", "C", _one_of("c")),
-    Parameter("lc_numeric", "C", _one_of("c")),
-    Parameter("lc_time", "C", _one_of("c")),
-    Parameter("lock_timeout", "0", _milliseconds),
+    Parameter("lc_messages", "C", _one_of("C")),
+    Parameter("lc_monetary", "C", _one_of("C")),
+    Parameter("lc_numeric", "C", _one_of("C")),
+    Parameter("lc_time", "C", _one_of("C")),
+    _like_postgresql("lock_timeout", "0"),
     Parameter("log_level", "info", _one_of("debug", "info", "warning", "error")),
-    Parameter("maintenance_work_mem", "64MB", _any),
+    _like_postgresql("maintenance_work_mem", "64MB"),
     Parameter("max_connections", "100", _any, read_only=True),
     Parameter("max_identifier_length", "63", _any, read_only=True),
     Parameter("max_index_keys", "32", _any, read_only=True),
@@ -270,7 +248,7 @@ _TABLE = [
     Parameter("password_encryption", "scram-sha-256", _one_of("scram-sha-256", "md5")),
     Parameter("quote_all_identifiers", "off", _only_off),
     Parameter("role", "none", _any),
-    Parameter("row_security", "on", _boolean),
+    Parameter("row_security", "on", switch),
     Parameter("search_path", '"$user", public', _search_path),
     Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
     Parameter("server_version", "15.0 (ShardForge)", _any, reported=True, read_only=True),
@@ -278,37 +256,36 @@ _TABLE = [
     Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
     Parameter("shardforge.as_of_system_time", "", _past),
-    Parameter("shardforge.columnar", "on", _boolean),
+    Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
-    Parameter("shardforge.skip_damaged", "off", _boolean),
+    Parameter("shardforge.skip_damaged", "off", switch),
     Parameter("shardforge.consistency_level", "strong", _one_of("strong", "bounded", "eventual")),
     Parameter("shared_buffers", "128MB", _any, read_only=True),
-    Parameter("ssl", "off", _boolean, read_only=True),
-    Parameter("standard_conforming_strings", "on", _boolean, reported=True),
-    Parameter("statement_timeout", "0", _milliseconds),
-    Parameter("synchronize_seqscans", "on", _boolean),
-    Parameter("synchronous_commit", "on", _commit_mode),
+    Parameter("ssl", "off", switch, read_only=True),
+    Parameter("standard_conforming_strings", "on", switch, reported=True),
+    _like_postgresql("statement_timeout", "0"),
+    Parameter("synchronize_seqscans", "on", switch),
+    _like_postgresql("synchronous_commit", "on"),
     Parameter("tcp_keepalives_count", "0", _integer(0, 127)),
     Parameter("tcp_keepalives_idle", "0", _integer(0, 32767)),
     Parameter("tcp_keepalives_interval", "0", _integer(0, 32767)),
     Parameter("tcp_user_timeout", "0", _integer(0, 2**31 - 1)),
     Parameter("TimeZone", "UTC", _time_zone, reported=True),
-    Parameter("timezone_abbreviations", "Default", _one_of("default")),
-    Parameter("transaction_deferrable", "off", _boolean),
+    Parameter("timezone_abbreviations", "Default", _one_of("Default")),
+    Parameter("transaction_deferrable", "off", switch),
     Parameter("transaction_isolation", "read committed", _ISOLATION),
-    Parameter("transaction_read_only", "off", _boolean),
+    Parameter("transaction_read_only", "off", switch),
     Parameter("transaction_timeout", "0", _no_timeout),
     Parameter("transform_null_equals", "off", _only_off),
     Parameter("wal_level", "replica", _any, read_only=True),
-    Parameter("work_mem", "4MB", _any),
+    _like_postgresql("work_mem", "4MB"),
     Parameter("xmlbinary", "base64", _one_of("base64")),
     Parameter("xmloption", "content", _one_of("content", "document")),
     Parameter("zero_damaged_pages", "off", _only_off),
 ]
 
 PARAMETERS: dict[str, Parameter] = {p.name.lower(): p for p in _TABLE}
-PARAMETERS.update({name: Parameter(name, default, _boolean) for name, default in tuning.SWITCHES.items()})
-PARAMETERS.update({name: Parameter(name, default, _any) for name, default in tuning.VALUES.items()})
+PARAMETERS.update({name: _like_postgresql(name, default) for name, default in tuning.DEFAULTS.items()})
 
 REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lambda p: p.name))
 
@@ -341,11 +318,58 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     found = parameter(name)
     if found.read_only:
         raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
-    if len(value) > copies.SMALL and found.normalize not in (_any, _search_path) and found.name != "DateStyle":
+    if found.name == "DateStyle" and current is not None:
+        return date_style(value, current)
+    return _checked(found, value)
+
+
+def _checked(found: Parameter, value: str) -> str:
+    is_text = found.normalize in (_any, _search_path) or found.name == "DateStyle"
+    if len(value) > copies.SMALL and not is_text:
         value = _shortened(value)
     try:
-        if found.name == "DateStyle" and current is not None:
-            return date_style(value, current)
         return found.normalize(value)
+    except NoSwitchError:
+        raise QueryError(f'parameter "{found.name}" requires a Boolean value', "22023") from None
     except (ValueError, OverflowError):
         raise QueryError(f'invalid value for parameter "{found.name}": "{value}"', "22023") from None
+
+
+_WORD = r"[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*"
+_CUSTOM_NAME = TokenPattern(rf"{_WORD}(?:\.{_WORD})+\Z")
+RESERVED_PREFIX = "shardforge."
+
+
+def check_custom_name(name: str) -> None:
+    """Raises: 42602 unless an application may have a parameter of this dotted name."""
+    if name.startswith(RESERVED_PREFIX):
+        detail = f'"{RESERVED_PREFIX[:-1]}" is a reserved prefix.'
+    elif _CUSTOM_NAME.match(name) is None:
+        detail = "Custom parameter names must be two or more simple identifiers separated by dots."
+    else:
+        return
+    raise QueryError(f'invalid configuration parameter name "{abridged(name)}"', "42602", detail=detail)
+
+
+def check_stored(name: str, value: str) -> None:
+    """Check a value that a role, database or function is to keep. Raises: 42704, 42602, 22023.
+
+    What only PostgreSQL can set is let through, so that its dumps can be restored.
+    """
+    row = pgdata.settings().get(name)
+    if row is not None and name not in ("timezone", "datestyle"):
+        _checked(Parameter(row.name, "", _any if row.vartype == "string" else _typed(name)), value)
+    elif name in PARAMETERS or "." not in name:
+        if name != "transaction_timeout":
+            _checked(parameter(name), value)
+    else:
+        check_custom_name(name)
+
+
+def usable(stored: Mapping[str, str]) -> dict[str, str]:
+    """The values of a role or database as a session keeps them. One that SET would refuse must not stop a login."""
+    kept = {}
+    for name, value in stored.items():
+        with suppress(QueryError):
+            kept[name] = normalized(name, value) if name.lower() in PARAMETERS else value
+    return kept

@@ -8,16 +8,25 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.relations import Setting
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.session.identity import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
-from shardforge.sql.session.parameters import PARAMETERS, milliseconds, normalized, parameter
+from shardforge.sql.session.parameters import (
+    PARAMETERS,
+    check_custom_name,
+    check_stored,
+    milliseconds,
+    normalized,
+    parameter,
+)
+from shardforge.sql.session.setting_values import without_unit
 from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.descriptors import Role
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
-RESERVED_PREFIX = "shardforge."
 COMMIT_KEY = "shardforge.commit_key"
 LEVEL = "shardforge.consistency_level"
 
@@ -135,19 +144,17 @@ class Settings:
         self._current.update(values)
         self._refresh()
 
-    def all(self) -> list[tuple[str, str, str]]:
-        """(name, value, description) of every parameter, by name."""
-        rows = []
-        for name in sorted(self._current):
-            known = PARAMETERS.get(name)
-            rows.append(
-                (
-                    known.name if known else name,
-                    self._current[name],
-                    known.description if known else "",
-                )
-            )
-        return rows
+    def all(self) -> list[Setting]:
+        """Every parameter, by name."""
+        return [self._described(name) for name in sorted(self._current)]
+
+    def _described(self, name: str) -> Setting:
+        known, row = PARAMETERS.get(name), pgdata.settings().get(name)
+        values = [self._current[name], "" if known is None else known.default, self._reset.get(name, "")]
+        now, default, reset = values if row is None else [without_unit(row, value) for value in values]
+        if known is None:
+            return Setting(name, values[0], now, default, reset, False, row)
+        return Setting(known.name, values[0], now, default, reset, known.read_only, row)
 
     def set(self, name: str, value: str, *, local: bool = False) -> None:
         """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefix."""
@@ -155,12 +162,7 @@ class Settings:
         if name in IDENTITY:
             self._become(name, value, local=local)
             return
-        if name.startswith(RESERVED_PREFIX) and name not in PARAMETERS:
-            raise QueryError(
-                f'invalid configuration parameter name "{name}"',
-                "42602",
-                detail=f'"{RESERVED_PREFIX[:-1]}" is a reserved prefix.',
-            )
+        self._define(name)
         if name in SUPERUSERS and not self._is_superuser:
             raise QueryError(f'permission denied to set parameter "{name}"', "42501")
         if name == COMMIT_KEY and value and not local:
@@ -176,6 +178,16 @@ class Settings:
         if self.follows:
             _check_follower(name, kept)
         self._put(name, kept, local=local)
+
+    def _define(self, name: str) -> None:
+        """Let an application's own parameter exist from its first use on, whatever becomes of the transaction."""
+        if name not in self._session and "." in name:
+            check_custom_name(name)
+            self._session[name] = self._current[name] = ""
+
+    def check_stored(self, name: str, value: str) -> None:
+        """See `parameters.check_stored`."""
+        check_stored(_lowered(name), value)
 
     @property
     def _is_superuser(self) -> bool:
@@ -219,6 +231,7 @@ class Settings:
             return
         if "." not in name:
             parameter(name)
+        self._define(name)
         self._put(name, self._reset.get(name, ""), local=False)
 
     def reset_all(self) -> None:

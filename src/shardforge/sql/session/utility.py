@@ -12,6 +12,7 @@ from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session import (
     calling,
@@ -34,13 +35,6 @@ from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.parameters import parameter
 from shardforge.sql.session.settings import COMMIT_KEY
-from shardforge.sql.types.interval_text import (
-    FULL_RANGE,
-    apply_interval_typmod,
-    format_interval,
-    interval_typmod_in,
-    parse_interval,
-)
 
 if TYPE_CHECKING:
     from shardforge.sql.session.prepared import Prepared
@@ -241,7 +235,7 @@ def _modes(options: list[Node]) -> Iterator[tuple[str, str]]:
     """(setting, value) of what a transaction is to be."""
     for option in options:
         element = option["DefElem"]
-        name, value = element["defname"], _constant(element["arg"])
+        name, value = element["defname"], constant(element["arg"])
         if name in ("transaction_read_only", "transaction_deferrable"):
             value = "on" if value in ("1", "on", "true") else "off"
         yield name, value
@@ -261,52 +255,6 @@ def _check_mode(session: Session, name: str, value: str) -> None:
 # ---------------------------------------------------------------- settings
 
 
-def _constant(node: Node) -> str:
-    match node:
-        case {"A_Const": {"sval": value}}:
-            return str(value.get("sval", ""))
-        case {"A_Const": {"ival": value}}:
-            return str(value.get("ival", 0))
-        case {"A_Const": {"fval": value}}:
-            return str(value["fval"])
-        case {"A_Const": {"boolval": value}}:
-            return "on" if value.get("boolval") else "off"
-        case {
-            "TypeCast": {
-                "arg": arg,
-                "typeName": {"names": [*_, {"String": {"sval": "interval"}}]} as type_name,
-            }
-        }:
-            return f"INTERVAL '{_interval(_constant(arg), type_name.get('typmods', []))}'"
-        case {"TypeCast": {"arg": arg}}:
-            return _constant(arg)
-        case {"String": {"sval": value}}:
-            return str(value)
-        case {"Integer": value}:
-            return str(value.get("ival", 0))
-    raise unsupported("this kind of value in SET")
-
-
-def _interval(text: str, modifiers: list[Node]) -> str:
-    """The interval of SET TIME ZONE INTERVAL, cut to the fields that it names."""
-    numbers = [int(_constant(modifier)) for modifier in modifiers]
-    typmod = interval_typmod_in(numbers) if numbers else -1
-    value = parse_interval(text, numbers[0] & FULL_RANGE) if numbers else parse_interval(text)
-    return format_interval(apply_interval_typmod(typmod, value))
-
-
-_LISTS = {"search_path", "datestyle", "temp_tablespaces"}
-
-
-def _value_list(name: str, args: list[Node]) -> str:
-    values = [_constant(arg) for arg in args]
-    if len(values) > 1 and name.lower() not in _LISTS:
-        raise QueryError(f"SET {name} takes only one argument", "22023")
-    if name.lower() == "search_path":
-        return ", ".join(v if v.isidentifier() and v == v.lower() else '"' + v.replace('"', '""') + '"' for v in values)
-    return ", ".join(values)
-
-
 async def _set(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     kind, name, local = node["kind"], node.get("name", ""), node.get("is_local", False)
     if local and not session.in_block:
@@ -316,11 +264,11 @@ async def _set(session: Session, node: Node, prepared: Prepared, params: Sequenc
         if name == "log_level":
             if session.access is not None:
                 raise QueryError(f'permission denied to set parameter "{name}"', "42501")
-            value = _value_list(name, node["args"])
+            value = value_of(node)
             settings.set(name, value, local=local)
             session.instance.set_log_level(settings.show(name))
         else:
-            value = _value_list(name, node["args"])
+            value = value_of(node)
             if name.lower().startswith("transaction_"):
                 _check_mode(session, name.lower().removeprefix("transaction_"), value.lower())
             settings.set(name, value, local=local)
@@ -351,7 +299,8 @@ async def _show(session: Session, node: Node, prepared: Prepared, params: Sequen
     if name == shard_view.NAME:
         return Outcome("SHOW", columns, rows=shard_view.rows(session, node.get("relation")))
     if name == "all":
-        return Outcome("SHOW", columns, rows=[row for row in session.settings.all() if "." not in row[0]])
+        known = [setting for setting in session.settings.all() if "." not in setting.name]
+        return Outcome("SHOW", columns, rows=[(s.name, s.shown, s.row.short_desc if s.row else "") for s in known])
     return Outcome("SHOW", columns, rows=[(session.settings.show(name),)])
 
 

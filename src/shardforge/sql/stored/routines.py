@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_functiondef).
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from shardforge.sql.catalog.descriptors import Routine
@@ -12,7 +13,11 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
 _VOLATILITY: Final = {"i": " IMMUTABLE", "s": " STABLE", "v": ""}
 _PARALLEL: Final = {"s": " PARALLEL SAFE", "r": " PARALLEL RESTRICTED", "u": ""}
-_LISTS: Final = ("search_path", "datestyle", "temp_tablespaces")
+NAME_LISTS: Final = frozenset(
+    {"search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries"}
+)
+"""The parameters whose value is a list of names, each quoted where it has to be."""
+_LISTED: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,][^,]*)')
 
 
 def body_text(routine: Routine) -> str:
@@ -35,9 +40,10 @@ def standard_body(routine: Routine) -> str:
 
 
 def _setting(name: str, value: str) -> str:
-    text = value if name in _LISTS else quote_literal(value)
-    if name in _LISTS:
-        text = ", ".join(quote_literal(part.strip().strip('"')) for part in value.split(","))
+    values = [value]
+    if name in NAME_LISTS:
+        values = [bare.strip() or quoted.replace('""', '"') for quoted, bare in _LISTED.findall(value)] or [""]
+    text = ", ".join(map(quote_literal, values))
     return f" SET {quote_identifier(name)} TO {text}\n"
 
 

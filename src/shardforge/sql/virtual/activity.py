@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.relations import Setting, VirtualContext
 from shardforge.sql.functions.system_columns import xid_of
 from shardforge.sql.types.network import client_address
 from shardforge.sql.types.timezone import NamedZone, abbreviations_at, find_zone, zone_names
@@ -111,19 +111,35 @@ def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_settings")
 def pg_settings(ctx: VirtualContext) -> Iterator[Record]:
     """The session's parameters."""
-    for name, value, description in ctx.settings.all():
+    for setting in ctx.settings.all():
+        changed = "session" if setting.value != setting.reset else "user"
         yield {
-            "name": name,
-            "setting": value,
-            "category": "Customized Options" if "." in name else "ShardForge",
-            "short_desc": description,
-            "context": "user",
-            "vartype": "string",
-            "source": "default",
-            "boot_val": value,
-            "reset_val": value,
+            "name": setting.name,
+            "setting": setting.value,
+            "source": "default" if setting.value == setting.reset == setting.default else changed,
+            "boot_val": setting.default,
+            "reset_val": setting.reset,
             "pending_restart": False,
+            **_kind_of(setting),
         }
+
+
+def _kind_of(setting: Setting) -> Record:
+    row = setting.row
+    if row is None:
+        category = "Customized Options" if "." in setting.name else "ShardForge"
+        context = "internal" if setting.read_only else "user"
+        return {"category": category, "short_desc": "", "context": context, "vartype": "string"}
+    return {
+        "category": row.category,
+        "short_desc": row.short_desc,
+        "context": row.context,
+        "vartype": row.vartype,
+        "unit": row.unit or None,
+        "min_val": row.min_val or None,
+        "max_val": row.max_val or None,
+        "enumvals": Array(row.enumvals) if row.enumvals else None,
+    }
 
 
 @rows_of("pg_prepared_statements")

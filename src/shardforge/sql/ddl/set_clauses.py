@@ -1,0 +1,89 @@
+"""The values in SET, as a statement and as a clause of a role, database or function.
+
+Source: PostgreSQL 15, src/backend/utils/misc/guc.c (flatten_set_variable_args).
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol, cast
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.stored.routines import NAME_LISTS
+from shardforge.sql.types.interval_text import (
+    FULL_RANGE,
+    apply_interval_typmod,
+    format_interval,
+    interval_typmod_in,
+    parse_interval,
+)
+
+_LISTS: Final = NAME_LISTS | {"datestyle", "restrict_nonsystem_relation_kind", "wal_consistency_checking"}
+
+
+class _SessionSettings(Protocol):
+    def show(self, name: str) -> str: ...
+    def check_stored(self, name: str, value: str) -> None: ...
+
+
+def value_of(node: Node) -> str:
+    """The value that a VariableSetStmt gives. Raises: 22023."""
+    name, values = node["name"], [constant(arg) for arg in node["args"]]
+    if len(values) > 1 and name.lower() not in _LISTS:
+        raise QueryError(f"SET {name} takes only one argument", "22023")
+    return ", ".join(map(quote_identifier, values) if name.lower() in NAME_LISTS else values)
+
+
+def stored_setting(ddl: Ddl, node: Node) -> tuple[str, str | None]:
+    """(name, value) that a SET clause leaves in the catalog. RESET has no value, and RESET ALL no name either.
+
+    Raises: 42704, 42602, 22023.
+    """
+    name, settings = node.get("name", "").lower(), cast("_SessionSettings", ddl.ctx.settings)
+    value = None
+    if node["kind"] == "VAR_SET_VALUE":
+        value = value_of(node)
+        settings.check_stored(name, value)
+    elif node["kind"] == "VAR_SET_MULTI":
+        raise unsupported(f"SET {node['name']} in this place")
+    elif node["kind"] == "VAR_SET_CURRENT":
+        value = settings.show(name)
+    known = pgdata.settings().get(name)
+    return name if known is None else known.name, value
+
+
+def constant(node: Node) -> str:
+    """One value as text."""
+    match node:
+        case {"A_Const": {"sval": value}}:
+            return str(value.get("sval", ""))
+        case {"A_Const": {"ival": value}}:
+            return str(value.get("ival", 0))
+        case {"A_Const": {"fval": value}}:
+            return str(value["fval"])
+        case {"A_Const": {"boolval": value}}:
+            return "on" if value.get("boolval") else "off"
+        case {
+            "TypeCast": {
+                "arg": arg,
+                "typeName": {"names": [*_, {"String": {"sval": "interval"}}]} as type_name,
+            }
+        }:
+            return f"INTERVAL '{_interval(constant(arg), type_name.get('typmods', []))}'"
+        case {"TypeCast": {"arg": arg}}:
+            return constant(arg)
+        case {"String": {"sval": value}}:
+            return str(value)
+        case {"Integer": value}:
+            return str(value.get("ival", 0))
+    raise unsupported("this kind of value in SET")
+
+
+def _interval(text: str, modifiers: list[Node]) -> str:
+    """The interval of SET TIME ZONE INTERVAL, cut to the fields that it names."""
+    numbers = [int(constant(modifier)) for modifier in modifiers]
+    typmod = interval_typmod_in(numbers) if numbers else -1
+    value = parse_interval(text, numbers[0] & FULL_RANGE) if numbers else parse_interval(text)
+    return format_interval(apply_interval_typmod(typmod, value))
