@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Callable
-from decimal import Context, Decimal
+from decimal import Context, Decimal, InvalidOperation
 from functools import lru_cache
 from itertools import groupby
 from json.encoder import encode_basestring
@@ -41,7 +41,10 @@ _WIDE = Context(prec=_MAX_INTEGER_DIGITS + _MAX_SCALE)
 
 def json_number(text: str) -> Decimal:
     """A JSON number as numeric reads it: the exponent is applied, the written scale kept, no minus zero."""
-    value = Decimal(text)
+    try:
+        value = Decimal(text)
+    except InvalidOperation:  # an exponent of more than 18 digits
+        raise QueryError("value overflows numeric format", "22003") from None
     if "e" in text or "E" in text or len(text) > _MAX_INTEGER_DIGITS:
         exponent = value.as_tuple().exponent
         assert isinstance(exponent, int), "JSON has no NaN"

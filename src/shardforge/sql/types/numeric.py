@@ -94,7 +94,7 @@ def parse_numeric(text: str) -> Decimal:
         if word is None:
             raise invalid_input("numeric", text)
         return word
-    if match[1] is not None and abs(int(match[1][:9])) > 400_000:
+    if match[1] is not None and int(match[1].lstrip("+-0")[:9] or "0") > 400_000:
         raise overflow()
     value = Decimal(stripped)
     if (value and value.adjusted() >= WEIGHT_MAX) or scale_of(value) > SCALE_MAX:
