@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -53,11 +54,11 @@ async def copying(session: Session, command: str) -> AsyncIterator[Any]:
 
 
 async def copied(session: Session, command: str, data: str, size: int = 777) -> str:
-    """The tag of a COPY of the data in pieces."""
+    """The tag of a COPY of the data in pieces. Lone surrogates stand for bytes that are not UTF-8."""
     try:
         async with copying(session, command) as copy:
             for at in range(0, len(data), size):
-                await copy.feed(data[at : at + size].encode())
+                await copy.feed(data[at : at + size].encode(errors="surrogateescape"))
             tag: str = await copy.finish()
         await session.finish_implicit()
     except DatabaseError:
@@ -355,3 +356,56 @@ async def test_a_line_that_is_too_long_for_a_worker_is_stored_as_it_came(
         await run(session, "CREATE TABLE t (v text)")
         assert await copied(session, f"COPY t FROM STDIN (FORMAT {form})", f"{line}\n{line}\n") == "COPY 2"
         assert await run(session, "SELECT v FROM t") == [(value,), (value,)]
+
+
+ODD = ("\\\n", "\r", "\r\n", "\n", "\\.", "\n\\.\n", '"', '"a\nb"', '""', "\ufeff", "\udcff", "\0", "\\N", "\\", "ä")
+
+
+def odd_stream(pick: random.Random, delimiter: str) -> str:
+    """Lines of two texts, with one kind of oddity in some places."""
+    odd, often, count = pick.choice(ODD), pick.choice((0.02, 0.5)), 40
+    ends = [pick.choice(("\n", "\r\n"))] * count
+    if pick.random() < 0.2:
+        ends[count // 2 :] = [pick.choice(("\n", "\r\n"))] * (count // 2)
+    lines = [["", f"{number:03}", delimiter, "", "text", "", end] for number, end in enumerate(ends)]
+    for line in lines:
+        if pick.random() < often or (line is lines[0] and pick.random() < 0.3):
+            line[pick.choice((0, 3, 5))] = odd
+    return "".join(part for line in lines for part in line).removesuffix(pick.choice(("", ends[-1])))
+
+
+async def result_of(session: Session, command: str, data: str, *, filled: bool) -> object:
+    await run(session, "TRUNCATE t")
+    if filled:
+        await run(session, "INSERT INTO t VALUES ('there', 'before')")
+    try:
+        return await copied(session, command, data, 10), await run(session, "SELECT * FROM t ORDER BY a, b")
+    except DatabaseError as error:
+        return error.sqlstate, error.message, error.context
+
+
+@pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 1500), marks=pytest.mark.slow)], ids=str)
+async def test_any_stream_gives_the_rows_or_the_error_that_it_gives_row_by_row(
+    seeds: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 100)
+    async with made("a text, b text") as (_, session):
+        await run(session, "COMMIT")
+        for seed in seeds:
+            pick = random.Random(seed)
+            form, delimiter = pick.choice((("text", "\t"), ("csv", ",")))
+            command = f"COPY t FROM STDIN (FORMAT {form}, HEADER {pick.random() < 0.5})"
+            data, filled, results = odd_stream(pick, delimiter), pick.random() < 0.5, []
+            for held in (50, 1 << 20):
+                monkeypatch.setattr(copy_bulk, "HELD_BYTES", held)
+                results.append(await result_of(session, command, data, filled=filled))
+            assert results[0] == results[1], (seed, command, data)
+
+
+@pytest.mark.parametrize(("kind", "text"), [("mood[]", "{ok,sad}"), ("regtype[]", "{integer}")])
+async def test_arrays_of_names_are_read_with_the_catalog(kind: str, text: str) -> None:
+    async with made() as (_, session):
+        await run(session, "CREATE TYPE mood AS ENUM ('sad', 'ok')")
+        await run(session, f"CREATE TABLE named (v {kind})")
+        await copied(session, "COPY named FROM STDIN", f"{text}\n" * 300)
+        assert await run(session, "SELECT v::text, count(*) FROM named GROUP BY 1") == [(text, 300)]

@@ -22,7 +22,8 @@ from shardforge.storage.rowcodec import RowCodec
 SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None)
 TEXT, CSV = CopyFormat(), CopyFormat(csv=True, delimiter=",", null="")
 
-NUMERIC_5_2 = ((5 << 16) | 2) + 4
+TRIES = 100
+NUMERIC_5_2, NUMERIC_38_0, NUMERIC_38_6 = (((p << 16) | s) + 4 for p, s in ((5, 2), (38, 0), (38, 6)))
 WRITTEN: dict[tuple[int, int], tuple[str, ...]] = {
     (oids.INT2, -1): ("7", "-32768", " 5 ", "0x10", "40000", "1_0", "+3", "", "007"),
     (oids.INT4, -1): ("1", "2147483647", "2147483648", "0X1F", "-0", "1.0"),
@@ -59,13 +60,26 @@ WRITTEN: dict[tuple[int, int], tuple[str, ...]] = {
         "2020-01-01 10:00:00+15",
         "0001-01-01 00:00:00+14",
     ),
-    (oids.NUMERIC, -1): ("1.50", "007", "-0.0", "1e5", "NaN", ".5", "0.0000000", "1.", "0.000001"),
-    (oids.NUMERIC, NUMERIC_5_2): ("1.50", "999.99", "1000.00", "1.5", "1.555", "-0.00", "-0.01"),
+    (oids.NUMERIC, -1): (
+        "1.50",
+        "007",
+        "-0.0",
+        "1e5",
+        "NaN",
+        ".5",
+        "0.0000000",
+        "1.",
+        "0.000001",
+        "1e" + "0" * 9 + "9" * 20,
+    ),
+    (oids.NUMERIC, NUMERIC_5_2): ("1.50", "999.99", "1000.00", "1.5", "1.555", "-0.00", "-0.01", "1e+-2"),
+    (oids.NUMERIC, NUMERIC_38_0): ("1" + "0" * 39, "9" * 38, str(2**128 + 5), "-7", "1e38", "1e39", "0.4"),
+    (oids.NUMERIC, NUMERIC_38_6): ("9" * 32, "9" * 33, str(2**128 // 10**6 + 1), "-0.000001", "1." + "0" * 40 + "1"),
     (oids.TEXT, -1): ("", "plain", "ä€", "a b", "null", "NULL"),
     (oids.VARCHAR, 7): ("abc", "abcd", "äöü", "abc  "),
     (oids.BPCHAR, 7): ("a", "abc", "abcd", "ab     ", "äöü"),
     (oids.UUID, -1): ("00112233-4455-6677-8899-aabbccddeeff", "{00112233445566778899aabbccddeeff}", "0011"),
-    (oids.JSONB, -1): ('{"a": 1}', "{", "[1.50]"),
+    (oids.JSONB, -1): ('{"a": 1}', "{", "[1.50]", "1e" + "9" * 20),
     (oids.INTERVAL, -1): ("1 day", "soon"),
     (1007, -1): ("{1,2}", "{1,2"),
 }
@@ -93,7 +107,7 @@ def one_by_one(form: CopyFormat, columns: list[Column], data: bytes) -> list[byt
 
 
 def at_once(form: CopyFormat, columns: list[Column], data: bytes) -> list[bytes] | None:
-    reader = TextReader(TextFormat(form.csv, form.delimiter, form.null, form.quote), columns, SETTINGS, {})
+    reader = TextReader(TextFormat(form.csv, form.delimiter, form.null, form.quote, "\n"), columns, SETTINGS, {})
     try:
         found, count = reader.read(data)
     except DoubtError:
@@ -127,3 +141,20 @@ def test_any_line_is_cut_as_one_by_one_or_not_at_all(form: CopyFormat) -> None:
         read += found is not None
         assert found is None or found == one_by_one(form, columns, data), data
     assert read > 50
+
+
+def misspelled(pick: random.Random, text: str) -> str:
+    """The text with up to three slips: a character is left out, put in, or repeated many times."""
+    for _ in range(pick.randint(0, 3)):
+        at = pick.randint(0, len(text))
+        put = pick.choice(["", pick.choice("0019+-.eE xX_:TZ\v\ufeff\u0663"), pick.choice("019") * pick.randint(1, 45)])
+        text = text[:at] + put + text[at + (pick.random() < 0.4) :]
+    return text
+
+
+@pytest.mark.parametrize("kind", sorted(WRITTEN), ids=str)
+def test_a_misspelled_value_is_read_as_one_by_one_or_not_at_all(kind: tuple[int, int]) -> None:
+    columns, pick = [Column(1, "v", *kind), Column(2, "n", oids.INT4)], random.Random(str(kind))
+    for _ in range(TRIES):
+        data = f"{misspelled(pick, pick.choice(WRITTEN[kind]))}\t1\n".encode()
+        assert at_once(TEXT, columns, data) in (None, one_by_one(TEXT, columns, data)), data

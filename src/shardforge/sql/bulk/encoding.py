@@ -50,7 +50,6 @@ class Encode:
         try:
             return Encoded(self._portions(lines, keep) if lines else [], lines, before, Reading.MADE, keep)
         except DoubtError:
-            self._lines.skip(lines)
             return Encoded([], lines, before, Reading.LEFT)
 
     def forget_numbers(self) -> None:

@@ -36,13 +36,14 @@ class Lines:
         self._numbers: dict[int, NumberLine] = {}
         self._not_null = [column.id for column in table.columns if column.not_null and column.id != ROWID_COLUMN]
         self._quote = sent.form.quote.encode() if sent.form.csv else b""
+        self._line_end = sent.form.line_end.encode()
         self._header_due = sent.header
         self._rest = b""
         self._ended = False
         self.rows = 0
         """Read so far."""
         self.lines = 0
-        """Those of the rows, and the header."""
+        """The lines of those rows and of the header. Lines that were left to somebody else do not count."""
 
     def whole(self, data: bytes, final: bool, numbers: Numbers) -> bytes:
         """The lines that are complete with more bytes. `final`: these are the last ones. Raises: DoubtError."""
@@ -58,11 +59,11 @@ class Lines:
         if self._header_due and data:
             end = _end_of_line(data, self._quote)
             header = data[:end]
-            if header.count(b"\r") != header.endswith(b"\r\n"):  # lines may end so
+            if not _is_plain(header.removesuffix(self._line_end)):
                 raise self._refusal(data)
             data = data[end:]
             self._header_due = False
-            self.lines += header.count(b"\n")
+            self.lines += header.count(self._line_end[:1])
         return data
 
     def _refusal(self, data: bytes) -> DoubtError:
@@ -71,7 +72,7 @@ class Lines:
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
         """All columns of the rows of whole lines, and how many rows there are. Raises: DoubtError."""
-        block, count = self._reader.read(data if data.endswith(b"\n") else data + b"\n")
+        block, count = self._reader.read(data if data.endswith(b"\n") else data + self._line_end)
         for column, oid in self._absent:
             if column in self._numbers:
                 block[column] = self._numbers[column].take(count, oid)
@@ -82,12 +83,8 @@ class Lines:
         if any(block[column].nulls is not None for column in self._not_null):
             raise DoubtError
         self.rows += count
-        self.skip(data)
-        return block, count
-
-    def skip(self, data: bytes) -> None:
-        """Somebody has read these lines."""
         self.lines += data.count(b"\n") + (not data.endswith(b"\n"))
+        return block, count
 
     def forget_numbers(self) -> None:
         """Rows to come get others."""
@@ -100,18 +97,34 @@ class Lines:
         return data
 
 
+def _is_plain(header: bytes) -> bool:
+    """Whether skipping the header hides no error and no end of the data."""
+    try:
+        header.decode()
+    except UnicodeDecodeError:
+        return False
+    return not any(mark in header for mark in (b"\r", b"\0", b"\\.", b"\\\n"))
+
+
 def _end_of_line(data: bytes, quote: bytes) -> int:
     """Where the first line of whole ones ends."""
     end = data.find(b"\n") + 1
-    while quote and end and data.count(quote, 0, end) % 2:
+    while end and _goes_on(data, end, quote):
         end = data.find(b"\n", end) + 1
     return end or len(data)
 
 
 def _end_of_lines(data: bytes, quote: bytes) -> int:
-    """Where the last line ends that is complete. A line end inside quotes is none."""
+    """Where the last line ends that is complete."""
     end = data.rfind(b"\n") + 1
-    if quote:
-        while end and data.count(quote, 0, end) % 2:
-            end = data.rfind(b"\n", 0, end - 1) + 1
+    while end and _goes_on(data, end, quote):
+        end = data.rfind(b"\n", 0, data.rfind(quote, 0, end) if quote else end - 1) + 1
     return end
+
+
+def _goes_on(data: bytes, end: int, quote: bytes) -> bool:
+    """Whether the newline before `end` belongs to a field: in CSV it is inside quotes, in text it is escaped."""
+    if quote:
+        return data.count(quote, 0, end) % 2 == 1
+    line = data[data.rfind(b"\n", 0, end - 1) + 1 : end - 1]
+    return (len(line) - len(line.rstrip(b"\\"))) % 2 == 1

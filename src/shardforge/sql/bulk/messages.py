@@ -29,6 +29,8 @@ class TextFormat(msgspec.Struct, frozen=True):
     delimiter: str
     null: str
     quote: str
+    line_end: str
+    """How the first line ends, and so every line: a newline, with or without a carriage return before it."""
 
 
 class MadeFile(NamedTuple):

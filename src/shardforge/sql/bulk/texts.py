@@ -8,6 +8,7 @@ through the type's own input function.
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -29,8 +30,9 @@ from shardforge.storage.valuecodec import filler, fixed, variable
 
 _DAYS_TO_2000: Final = 10_957
 _MICROS_TO_2000: Final = 946_684_800_000_000
-_LONG_ZEROS: Final = b"0" * 40
-"""A float that is written so may be too small for its type, which only its digits tell."""
+_TINY: Final = 1e-30
+"""A smaller float may have been too small for its type, which only its digits tell."""
+_ZERO: Final = r"^-?0(\.0+)?$"
 
 _INTEGERS: Final = {oids.INT2: pa.int16(), oids.INT4: pa.int32(), oids.INT8: pa.int64()}
 _FLOATS: Final = {oids.FLOAT4: pa.float32(), oids.FLOAT8: pa.float64()}
@@ -70,8 +72,6 @@ class TextReader:
         self._names = names
         self._is_ascii = False
         """Whether the block at hand is."""
-        self._line_end = b""
-        """How lines end, once it is known."""
         self._types = {
             name: _AT_ONCE.get(column.type_oid, pa.string()) for name, column in zip(names, columns, strict=True)
         }
@@ -96,10 +96,12 @@ class TextReader:
                     raise DoubtError
                 texts = [_unescaped(text) for text in texts]
                 self._is_ascii = False
-        found = {column.id: self._column(column, text, data) for column, text in zip(self._columns, texts, strict=True)}
+        found = {column.id: self._column(column, text) for column, text in zip(self._columns, texts, strict=True)}
         return found, table.num_rows
 
     def _table(self, data: bytes, parse: csv.ParseOptions) -> pa.Table:
+        if data.startswith(codecs.BOM_UTF8):  # pyarrow drops the first one, which belongs to the first field
+            data = codecs.BOM_UTF8 + data
         read = csv.ReadOptions(column_names=self._names, use_threads=False, block_size=max(_BLOCK_BYTES, len(data)))
         texts = dict.fromkeys(self._names, pa.string())
         if _holds_hexadecimals(data):  # which are integers to pyarrow
@@ -126,16 +128,11 @@ class TextReader:
         """
         quote = self._form.quote.encode()
         inner_ends = self._form.csv and quote in data and _quotes_hold_line_ends(data, quote, self._form.delimiter)
-        if b"\r" in data:
-            whole = data.count(b"\r\n")
-            if inner_ends or not whole == data.count(b"\r") == data.count(b"\n"):
+        if self._form.line_end == "\r\n":
+            if inner_ends or not data.count(b"\r\n") == data.count(b"\r") == data.count(b"\n"):
                 raise DoubtError
             data = data.replace(b"\r\n", b"\n")
-            line_end = b"\r\n"
-        else:
-            line_end = b"\n"
-        self._line_end = self._line_end or line_end
-        if line_end != self._line_end:
+        elif b"\r" in data:
             raise DoubtError
         if b"\0" in data or (b"\\." in data if self._form.csv else _escaped(data, b".")):
             raise DoubtError
@@ -146,14 +143,14 @@ class TextReader:
 
     # ---- columns -----------------------------------------------------------------------------------
 
-    def _column(self, column: TableColumn, text: pa.Array, data: bytes) -> Column:
+    def _column(self, column: TableColumn, text: pa.Array) -> Column:
         nulls = text.is_null().to_numpy(zero_copy_only=False) if text.null_count else None
-        values = self._quickly(column, text, data)
+        values = self._quickly(column, text)
         if values is None:
             values = self._one_by_one(column, text)
         return Column(values, nulls)
 
-    def _quickly(self, column: TableColumn, text: pa.Array, data: bytes) -> Any:
+    def _quickly(self, column: TableColumn, text: pa.Array) -> Any:
         """The values without looking at each in Python; None where some are written in other ways."""
         oid, typmod = column.type_oid, column.typmod
         try:
@@ -162,7 +159,7 @@ class TextReader:
                     return None  # pyarrow would take it for hexadecimal
                 return _filled(text.cast(_INTEGERS[oid]), 0)
             if oid in _FLOATS:
-                return self._floats(text.cast(_FLOATS[oid]).fill_null(1), data, text)
+                return _floats(text, _FLOATS[oid])
             if oid == oids.DATE:
                 days = _filled(text.cast(pa.date32()).cast(pa.int32()), _DAYS_TO_2000) - np.int32(_DAYS_TO_2000)
                 if len(days) and days.min() < _FIRST_DAY:
@@ -189,14 +186,6 @@ class TextReader:
         if oid in (oids.VARCHAR, oids.BPCHAR):
             return _limited(text, typmod, pad=oid == oids.BPCHAR, ascii=self._is_ascii)
         return None
-
-    def _floats(self, values: pa.Array, data: bytes, text: pa.Array) -> Any:
-        found = values.to_numpy()
-        if not np.isfinite(found).all():
-            return None
-        if (b"e-" in data or b"E-" in data or _LONG_ZEROS in data) and (np.abs(found) < 1e-30).any():
-            return None
-        return np.where(text.is_null().to_numpy(zero_copy_only=False), found.dtype.type(0), found)
 
     def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
         """Each value by the type's input function, as an assignment takes it. Raises: DoubtError."""
@@ -283,6 +272,15 @@ def _some_match(text: pa.Array, pattern: str) -> bool:
     return bool(pc.any(pc.match_substring_regex(text, pattern)).as_py())
 
 
+def _floats(text: pa.Array, kind: pa.DataType) -> Any:
+    """The numbers; None where one may be too large or too small for the type. Raises: ArrowInvalid."""
+    found = _filled(text.cast(kind), 0)
+    if not np.isfinite(found).all():
+        return None
+    tiny = np.abs(found) < _TINY
+    return None if tiny.any() and not _all_match(text.filter(pa.array(tiny)), _ZERO) else found
+
+
 def _micros(text: pa.Array) -> Any:
     """Times in microseconds since 2000. Raises: ArrowInvalid."""
     return _filled(text.cast(pa.timestamp("us")).cast(pa.int64()), _MICROS_TO_2000) - np.int64(_MICROS_TO_2000)
@@ -298,12 +296,18 @@ def _bytes(text: pa.Array) -> pa.Array:
 
 
 def _scaled(text: pa.Array, typmod: int) -> pa.Array | None:
-    """numeric(p, s) as it is stored, with all digits of its scale. Raises: ArrowInvalid, also where it is rounded."""
+    """numeric(p, s) as it is stored, with all digits of its scale; None where one is rounded, or may not fit."""
     precision, scale = precision_and_scale(typmod)
-    if not 0 <= scale <= 6 or precision > _DECIMAL_DIGITS:  # with more digits small numbers get an exponent
+    if (
+        not 0 <= scale <= min(6, precision) or precision > _DECIMAL_DIGITS
+    ):  # with more digits small numbers get an exponent
         return None
     if _has_scale(text, precision, scale):
         return _bytes(text)
+    spare = _DECIMAL_DIGITS - precision
+    # pyarrow wraps a number of too many digits around, and a large exponent ends its process.
+    if not _all_match(text, rf"^-?0?[0-9]{{0,{precision - scale}}}(\.[0-9]{{0,{scale}}}0{{0,{spare}}})?$"):
+        return None
     return _bytes(text.cast(pa.decimal128(precision, scale)).cast(pa.string()))
 
 

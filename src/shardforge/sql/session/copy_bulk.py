@@ -13,6 +13,7 @@ error is the one that `CopyIn` finds.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
@@ -30,10 +31,10 @@ from shardforge.sql.ddl.bulk import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.copy_defaults import Numbers, defaults_of
 from shardforge.sql.session.copy_encoded import EncodedRows
-from shardforge.sql.session.copy_in import CopyIn, Insertion
+from shardforge.sql.session.copy_in import PIECE_BYTES, CopyIn, Insertion
 from shardforge.sql.session.copy_lines import LineReader
 from shardforge.sql.types.encodings import UTF8
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, element_of
 from shardforge.turns import paced
 from shardforge.txn.coordinator import Isolation
 
@@ -63,7 +64,7 @@ def fits(into: Insertion) -> bool:
         or table.query is not None
         or table.partitioning is not None
         or any(column.generated for column in table.columns if not column.dropped)
-        or any(column.type_oid in _OF_OBJECTS for column in into.columns)
+        or any(_needs_catalog(column.type_oid) for column in into.columns)
         or any(column.type_oid in COMPOSITE_OIDS for column in table.columns if not column.dropped)
         or into.executable.changes_rows
     )
@@ -71,6 +72,12 @@ def fits(into: Insertion) -> bool:
 
 _OF_OBJECTS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
 """The reg* types, whose texts are names. Those of composite types are read by the catalog too."""
+
+
+def _needs_catalog(type_oid: int) -> bool:
+    """Whether a type's texts are names that a worker does not know. It is told only the labels of enum columns."""
+    element = element_of(type_oid)
+    return (element or type_oid) in _OF_OBJECTS or element in ENUM_OIDS
 
 
 def _is_free(table: Table) -> bool:
@@ -151,13 +158,21 @@ class BulkCopyIn:
         """Give what is held to the worker, which works on it while more comes."""
         await self._settled()
         if self._rows is None and self._load is None:
-            self._load = await _begun(self._session, self._into, self._by_rows)
+            line_end = _line_end(self._into.form, self._held)
+            if line_end.endswith("\n"):
+                self._use(self._into, line_end)
+                self._load = await _begun(self._session, self._into, self._by_rows)
             self._limit = BLOCK_BYTES
         if self._load is None or self._rows is not None:
             await self._row_by_row()
             return
         data, self._held, self._size = b"".join(self._held), [], 0
         self._step = asyncio.create_task(paced(self._take(self._load, data, final=final)), name="COPY")
+
+    def _use(self, into: Insertion, line_end: str) -> None:
+        """Insert with this statement from now on. Whoever reads a later line has to know how the first one ended."""
+        self._into = into._replace(form=dataclasses.replace(into.form, line_end=line_end))
+        self._by_rows = CopyIn(self._into)
 
     async def _settled(self) -> None:
         """Return when the worker has done what it was given. Raises what is wrong with that."""
@@ -189,8 +204,7 @@ class BulkCopyIn:
             await self._begin_again(load)
             return
         if load.rows:  # the others go in beside them
-            self._into = await self._again()
-            self._by_rows = CopyIn(self._into)
+            self._use(await self._again(), self._into.form.line_end)
         self._by_rows.go_on(load.lines, load.rows)
         await load.close()
         self._load = encoded = await _encoded(self._session, self._into, self._by_rows, lines=load.lines)
@@ -214,7 +228,7 @@ class BulkCopyIn:
         for row in twice:
             line, number = await load.line_of(row, self._into.form)
             self._by_rows.go_on(number, row)
-            await self._by_rows.feed(line.encode() + b"\n")
+            await self._by_rows.feed((line + self._into.form.line_end).encode())
             await self._by_rows.finish()
         raise serialization_failure()  # two keys with one hash, which is not to be expected in a lifetime
 
@@ -297,6 +311,17 @@ class _Load:
         await self._work.close()
 
 
+def _line_end(form: CopyFormat, pieces: list[bytes]) -> str:
+    """How the first line ends; empty where the pieces do not tell."""
+    reader = LineReader(form)
+    for piece in pieces:
+        for start in range(0, len(piece), PIECE_BYTES):
+            reader.feed(piece[start : start + PIECE_BYTES])
+            if reader.eol:
+                return reader.eol
+    return ""
+
+
 def _is_private(ddl: Ddl, table: Table) -> bool:
     """Whether nobody else can name the table's rows: it was made or truncated in this transaction."""
     known = ddl.store.current(ddl.catalog.database.name).table_by_id(table.id)
@@ -367,7 +392,7 @@ def _sent(session: Session, into: Insertion, constants: dict[int, str], *, heade
         into.table,
         tuple(column.id for column in into.columns),
         constants,
-        TextFormat(form.csv, form.delimiter, form.null, form.quote),
+        TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end),
         header,
         Settings(
             settings.timezone,

@@ -41,6 +41,7 @@ class EncodedRows:
         self._made = 0
         """Rows that have the next values of sequences from `numbers`."""
         self._lines = lines
+        """How many lines the worker has not read, and so has not counted."""
         self._sequences = session.instance.catalog.sequences
         self._storage = storage_number(sent.table)
         self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
@@ -101,6 +102,7 @@ class EncodedRows:
         self._into.go_on(self._lines + encoded.line, self._into.rows)
         await paced(self._into.feed(encoded.data))
         self._ended = not await paced(self._into.flush())
+        self._lines = self._into.lines - encoded.line
 
     def _forget_numbers(self) -> None:
         self._numbers.used(self._made)

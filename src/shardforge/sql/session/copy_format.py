@@ -39,6 +39,8 @@ class CopyFormat:
     force_not_null: frozenset[int] = frozenset()
     force_null: frozenset[int] = frozenset()
     encoding: str = UTF8
+    line_end: str = ""
+    """How the lines of a COPY FROM end, where that is known before they are read."""
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")

@@ -77,6 +77,11 @@ class CopyIn:
         """How many have come so far."""
         return self._count + len(self._rows)
 
+    @property
+    def lines(self) -> int:
+        """How many lines the rows had that are inserted, with the header."""
+        return self._line
+
     async def feed(self, data: bytes) -> None:
         """Take the next piece of the stream."""
         for start in range(0, len(data), PIECE_BYTES):

@@ -78,7 +78,7 @@ class LineReader:
         self._size = 0
         self._due = 0
         """Look for lines once so much has come: a long line is not searched again at every piece."""
-        self.eol = ""
+        self.eol = form.line_end
         """How lines end; empty while none has ended."""
         self.ended = False
         """The end-of-data marker has been read; what follows is ignored."""
@@ -172,7 +172,7 @@ class LineReader:
                 continue
             if text.startswith("\\.", end):
                 return self._end_of_data(lines, text, start, end, final=final)
-            if text[end : end + 1] in ("\r", "\n") and (final or eol == "\n" or len(text) > end + 1):
+            if text[end : end + 1] in ("\r", "\n") and (final or "\n" in (eol, text[end]) or len(text) > end + 1):
                 self._fail(self._wrong_end(text[end]))
                 return lines, ""
             return lines, cut(text, start, len(text))
