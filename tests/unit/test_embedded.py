@@ -37,6 +37,11 @@ def test_a_query_gives_a_table_of_arrow(database: Client) -> None:
     assert table.schema.field("total").type == pa.decimal128(38, 2)
 
 
+def test_a_number_too_long_for_a_decimal_stays_text(database: Client) -> None:
+    numbers = [str(2**128 + 5), "0.5"]
+    assert database.query("SELECT unnest($1::text[])::numeric AS n", [numbers]).arrow()["n"].to_pylist() == numbers
+
+
 def test_parameters_are_what_execute_takes(database: Client) -> None:
     for value in (None, True, -5, 2**40, 1.5, "a 'b' \\ c", b"\x00'", Decimal("1.50"), UUID(int=3), ["a", None]):
         wanted = database.execute("SELECT $1::text", [value]).rows

@@ -182,10 +182,11 @@ def _decimals(texts: pa.ChunkedArray) -> pa.ChunkedArray:
     point = pc.find_substring(texts, ".")
     behind = pc.if_else(pc.less(point, 0), 0, pc.subtract(pc.subtract(pc.binary_length(texts), point), 1))
     scale = pc.max(behind).as_py() or 0
-    try:
-        return texts.cast(pa.decimal128(NUMERIC_DIGITS_MAX, scale)) if scale <= NUMERIC_DIGITS_MAX else texts
-    except pa.ArrowInvalid:  # NaN, infinity, or more digits
+    if scale > NUMERIC_DIGITS_MAX:
         return texts
+    # pyarrow's cast would wrap a longer number around. NaN and infinity do not match either.
+    fits = pc.match_substring_regex(texts, rf"^-?0?[0-9]{{0,{NUMERIC_DIGITS_MAX - scale}}}(\.[0-9]+)?$")
+    return texts if pc.all(fits).as_py() is False else texts.cast(pa.decimal128(NUMERIC_DIGITS_MAX, scale))
 
 
 class _Received(io.RawIOBase):
