@@ -149,14 +149,53 @@ async def test_columns_of_other_types_are_converted_as_constants_are(node, sessi
     ]
 
 
+def arrow(**columns):
+    file = io.BytesIO()
+    with pa.ipc.new_stream(file, pa.table(columns).schema) as writer:
+        writer.write_table(pa.table(columns))
+    return file.getvalue()
+
+
+READ = [
+    (90, pa.duration("s"), "interval", "00:01:30"),
+    (-90_000, pa.duration("ms"), "interval", "-00:01:30"),
+    (2**62, pa.duration("us"), "interval", "1281023894:00:27.387904"),
+    (90_000_001_600, pa.duration("ns"), "interval", "00:01:30.000002"),
+    (90, pa.duration("s"), "bigint", "90"),
+    ([1500], pa.list_(pa.duration("ms")), "interval[]", "{00:00:01.5}"),
+    ((-1, 2, 3_000), pa.month_day_nano_interval(), "interval", "-1 mons +2 days 00:00:00.000003"),
+    (b"\x01", pa.binary_view(), "bytea", "\\x01"),
+    ("a", pa.string_view(), "text", "a"),
+    (None, pa.null(), "int[]", None),
+    (12_345_678_901_234.0, pa.float64(), "bigint", "12345678901234"),
+    (Decimal("7.00"), pa.decimal256(50, 2), "integer", "7"),
+    (UUID(int=7).bytes, pa.uuid(), "text", str(UUID(int=7))),
+    (-735_160, pa.date32(), "date", "0044-03-15 BC"),
+    (86_400_000, pa.date64(), "date", "1970-01-02"),
+    (253_402_300_800, pa.timestamp("s"), "timestamp", "10000-01-01 00:00:00"),
+    (-3_786_825_600, pa.timestamp("s", "Europe/Berlin"), "timestamptz", "1850-01-01 00:00:00+00"),
+    (61, pa.time32("s"), "time", "00:01:01"),
+    (0.5, pa.float16(), "real", "0.5"),
+    ([1, None], pa.list_(pa.int8(), 2), "int[]", "{1,NULL}"),
+    (["NULL", 'a"\\', ""], pa.list_view(pa.string()), "text[]", '{"NULL","a\\"\\\\",""}'),
+    (["(1,1),(0,0)"] * 2, pa.list_(pa.string()), "box[]", "{(1,1),(0,0);(1,1),(0,0)}"),
+    ("a", pa.run_end_encoded(pa.int32(), pa.string()), "text", "a"),
+]
+
+
+@given_by(on_node)
+async def test_each_arrow_type_keeps_its_meaning(node, session):
+    await run(session, "SET timezone = 'UTC'")
+    columns = {f"c{n}": pa.array([value, None], kind) for n, (value, kind, _, _) in enumerate(READ)}
+    await run(session, f"CREATE TABLE a (n int, {', '.join(f'c{n} {case[2]}' for n, case in enumerate(READ))})")
+    await copy_in(session, "COPY a FROM STDIN (FORMAT arrow)", arrow(n=[1, 2], **columns))
+    found = await run(session, f"SELECT {', '.join(f'{name}::text' for name in columns)} FROM a ORDER BY n")
+    assert found == [tuple(case[3] for case in READ), (None,) * len(READ)]
+
+
 @given_by(on_node)
 async def test_bad_files_are_refused_and_leave_nothing(node, session):
-    def arrow(**columns):
-        file = io.BytesIO()
-        with pa.ipc.new_stream(file, pa.table(columns).schema) as writer:
-            writer.write_table(pa.table(columns))
-        return file.getvalue()
-
+    beyond = arrow(id=[5], small=["1234567"]).replace(b"\0\0\0\0\7\0\0\01234", b"\0\0\0\0\7\0\0\x701234")
     for data, sqlstate, message in (
         (b"", "22P04", "not an Arrow stream"),
         (b"PAR1 is another format", "22P04", "not an Arrow stream"),
@@ -166,6 +205,10 @@ async def test_bad_files_are_refused_and_leave_nothing(node, session):
         (arrow(id=[5], small=[70_000]), "22003", "out of range"),
         (arrow(id=[5], small=["x"]), "22P02", "invalid input syntax"),
         (arrow(id=[5], small=[[1]]), "42804", "cannot be read as smallint"),
+        (arrow(id=[5], small=[{"a": 1}]), "42804", "cannot be read as smallint"),
+        (arrow(id=[5], small=[1.5]), "22P02", "invalid input syntax"),
+        (arrow(id=[5], small=pa.array([2**62], pa.timestamp("s"))), "22003", "a value of Arrow's timestamp"),
+        (beyond, "22P04", "not an Arrow stream"),
         (arrow(id=[5, 2], small=[1, 1]), "23505", "duplicate key"),
         (arrow(id=[5, None], small=[1, 1]), "23502", "null value"),
     ):

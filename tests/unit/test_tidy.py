@@ -64,6 +64,7 @@ DOORS = {
         "sql/bulk/texts.py",
         "sql/columns/answers.py",
         "sql/columns/arrow.py",
+        "sql/columns/arrow_texts.py",
         "sql/columns/copy.py",
         "sql/columns/files.py",
         "sql/columns/overlays.py",

@@ -1,4 +1,4 @@
-"""SQL's types and values as Arrow's, in both directions.
+"""SQL's types and values as Arrow's. `arrow_texts` goes the other way.
 
 A type whose values Arrow has exactly gets that type, every other one is text, as PostgreSQL writes it. A numeric is a
 decimal where its digits after the point are known before its values are.
@@ -7,7 +7,6 @@ decimal where its digits after the point are known before its values are.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import pairwise
 from typing import Any, Final
 
 import pyarrow as pa
@@ -18,13 +17,12 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.columns.layout import NUMERIC_DIGITS_MAX, scale_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
-from shardforge.sql.types.registry import format_type, input_function, output_function
+from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.types.values import Array
 from shardforge.storage.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
 from shardforge.storedtypes import ENUM_OIDS, element_of
 
 Writer = Callable[[Sequence[Any]], pa.Array]
-TextsOf = Callable[[pa.Array], pa.Array]
 
 SQL_TYPE: Final = b"postgresql"
 """The key of a field's metadata that has its SQL type."""
@@ -80,9 +78,6 @@ def schema_of(columns: Sequence[OutputColumn], scales: Sequence[int | None]) -> 
             for column, scale in zip(columns, scales, strict=True)
         ]
     )
-
-
-# ---- values of SQL as arrays -------------------------------------------------------------------------
 
 
 def writer(field: pa.Field, type_oid: int, settings: TypeSettings) -> Writer:
@@ -148,55 +143,3 @@ def _list_writer(target: pa.DataType, element: int, settings: TypeSettings) -> W
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), write(elements), type=target, mask=missing)
 
     return lists
-
-
-# ---- arrays as texts that SQL reads ------------------------------------------------------------------
-
-
-def texts_of(found: pa.DataType, type_oid: int, settings: TypeSettings) -> TextsOf:
-    """What makes of an Arrow column one whose CSV form a column of SQL reads as it reads constants.
-
-    Raises QueryError 42804 where there is none.
-    """
-    types = pa.types
-    if isinstance(found, pa.BaseExtensionType):
-        inner = texts_of(found.storage_type, type_oid, settings)
-        return lambda array: inner(array.storage)
-    if types.is_dictionary(found):
-        inner = texts_of(found.value_type, type_oid, settings)
-        return lambda array: inner(array.dictionary_decode())
-    element = element_of(type_oid)
-    if element and (types.is_list(found) or types.is_large_list(found)):
-        return _lists(texts_of(found.value_type, element, settings), type_oid, element, settings)
-    if types.is_binary(found) or types.is_large_binary(found) or types.is_fixed_size_binary(found):
-        if type_oid in (oids.BYTEA, oids.UUID):
-            prefix = "\\x" if type_oid == oids.BYTEA else ""
-            return lambda array: pa.array(
-                [None if value is None else prefix + value.hex() for value in array.to_pylist()], pa.string()
-            )
-    elif not types.is_nested(found) and not (
-        # Its text would lose the zone.
-        types.is_timestamp(found) and found.tz is not None and type_oid in (oids.TIMESTAMP, oids.DATE)
-    ):
-        return lambda array: array.cast(pa.string()) if types.is_string_view(found) else array
-    raise QueryError(f"Arrow's {found} cannot be read as {format_type(type_oid)}", "42804")
-
-
-def _lists(elements_of: TextsOf, type_oid: int, element: int, settings: TypeSettings) -> TextsOf:
-    """Arrays are put together from their elements' texts."""
-    read, write = input_function(element, settings), output_function(type_oid, settings)
-
-    def texts(array: pa.Array) -> pa.Array:
-        offsets = array.offsets.to_pylist()
-        first = offsets[0]
-        found = elements_of(array.values.slice(first, offsets[-1] - first)).cast(pa.string()).to_pylist()
-        elements = [None if text is None else read(text) for text in found]
-        return pa.array(
-            [
-                write(Array(elements[start - first : end - first])) if valid else None
-                for (start, end), valid in zip(pairwise(offsets), array.is_valid().to_pylist(), strict=True)
-            ],
-            pa.string(),
-        )
-
-    return texts

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -11,6 +11,7 @@ import pyarrow.csv as csv
 import pyarrow.parquet as pq
 
 from shardforge.errors import QueryError
+from shardforge.sql.columns.arrow_texts import TextsOf
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
 """A row group of a Parquet file is written when it has so many bytes in memory."""
@@ -115,7 +116,10 @@ class FileReader:
     def batches(self) -> Iterator[pa.RecordBatch]:
         """The rows."""
         try:
-            yield from self._source.iter_batches(READ_ROWS) if self._form == "parquet" else self._source
+            for batch in self._source.iter_batches(READ_ROWS) if self._form == "parquet" else self._source:
+                batch.validate(full=True)  # Arrow trusts a stream's offsets, and would read beyond its buffers
+                for start in range(0, batch.num_rows, READ_ROWS):
+                    yield batch.slice(start, READ_ROWS)
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
@@ -124,10 +128,11 @@ class FileReader:
         return QueryError(f"the data is not {name}", "22P04", detail=str(error))
 
 
-def as_csv(batch: pa.RecordBatch) -> bytes:
-    """The rows as COPY's CSV: texts in quotes, NULL as nothing."""
+def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:
+    """The rows as COPY's CSV: texts in quotes, NULL as nothing. `columns`: the place of each, and its conversion."""
+    texts = [convert(batch.column(place)) for place, convert in columns]
     sink = pa.BufferOutputStream()
-    csv.write_csv(batch, sink, csv.WriteOptions(include_header=False))
+    csv.write_csv(pa.record_batch(texts, [""] * len(texts)), sink, csv.WriteOptions(include_header=False))
     return bytes(sink.getvalue())
 
 

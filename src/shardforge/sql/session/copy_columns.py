@@ -9,7 +9,8 @@ import pyarrow as pa
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Column, Table
-from shardforge.sql.columns.arrow import TextsOf, schema_of, texts_of, writer
+from shardforge.sql.columns.arrow import schema_of, writer
+from shardforge.sql.columns.arrow_texts import TextsOf, texts_of
 from shardforge.sql.columns.files import WRITERS, FileReader, as_csv
 from shardforge.sql.columns.queries import ArrowAnswers
 from shardforge.sql.columns.scales import scales_of
@@ -96,7 +97,6 @@ class ColumnsIn:
         """`stream` takes the CSV."""
         self.columns = len(columns)
         self._stream = stream
-        self._settings = context.eval.settings
         self._table = table.name
         self._columns = columns
         self._form = form
@@ -118,9 +118,7 @@ class ColumnsIn:
             places = self._matched(file.schema)
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
-                arrays = [texts(batch.column(place)) for place, texts in places]
-                names = [column.name for column in self._columns]
-                await self._stream.feed(on_thread(as_csv, pa.RecordBatch.from_arrays(arrays, names)))
+                await self._stream.feed(on_thread(as_csv, batch, places))
         return await self._stream.finish()
 
     async def close(self) -> None:
@@ -143,7 +141,7 @@ class ColumnsIn:
         places = []
         for column in self._columns:
             try:
-                texts = texts_of(schema.field(column.name).type, column.type_oid, self._settings)
+                texts = texts_of(schema.field(column.name).type, column.type_oid)
             except QueryError as error:
                 error.context = f"COPY {self._table}, column {column.name}"
                 raise
