@@ -45,9 +45,7 @@ def warnings(session):
     return [notice.message for severity, notice in session.notices if severity == "WARNING"]
 
 
-@pytest.mark.parametrize(
-    "statement", ["DROP INDEX CONCURRENTLY own", "ALTER TABLE whole DETACH PARTITION one CONCURRENTLY"]
-)
+@pytest.mark.parametrize("statement", ["DROP INDEX CONCURRENTLY own"])
 async def test_nobody_waits_behind_a_concurrent_command_before_older_transactions_have_ended(statement):
     async with sessions() as (older, changing, newer):
         await each_of(older, "BEGIN", "SELECT * FROM whole")

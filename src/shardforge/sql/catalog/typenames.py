@@ -171,6 +171,7 @@ def texts_of(relation: Table | View) -> set[str]:
     if isinstance(relation, Table):
         texts |= {part.expression for index in relation.indexes for part in index.columns}
         texts |= {index.predicate for index in relation.indexes} | {check.expression for check in relation.checks}
+        texts |= {part.expression for part in relation.partitioning.columns} if relation.partitioning else set()
     return {text for text in texts if text}
 
 

@@ -33,6 +33,7 @@ from shardforge.sql.ddl.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop import remove
 from shardforge.sql.ddl.drop_column import remove_column
 from shardforge.sql.ddl.drop_plan import DropPlan, settle
+from shardforge.sql.ddl.partition_keys import check_not_in_key
 from shardforge.sql.ddl.rewrite import rewrite_columns
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.view_query import DependentViews
@@ -140,6 +141,7 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
             raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
         ddl.notice(f'column "{name}" of relation "{table.name}" does not exist, skipping')
         return table
+    check_not_in_key(ddl, table, column, "drop")
     cascade = command.get("behavior") == "DROP_CASCADE"
     plan = DropPlan()
     plan.columns[table.id, column.id] = (table, column)
@@ -207,6 +209,8 @@ async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
     key = build.primary_key(table)
     if key is not None and any(part.column_id == column.id for part in key.columns):
         raise QueryError(f'column "{column.name}" is in a primary key', "42P16")
+    if any(part.column_id == column.id for index in table.indexes if index.replica_identity for part in index.columns):
+        raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
     return await _put(ddl, build.replace_column(table, replace(column, not_null=False)))
 
 
@@ -227,14 +231,14 @@ async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     column = build.existing_column(table, command["name"])
     node = command["def"]["Constraint"]
     place = f'column "{column.name}" of relation "{table.name}"'
+    if column.type_oid not in (20, 21, 23):
+        raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if not column.not_null:
         raise QueryError(f"{place} must be declared NOT NULL before identity can be added", "55000")
     if column.identity:
         raise QueryError(f"{place} is already an identity column", "55000")
     if column.default is not None:
         raise QueryError(f"{place} already has a default value", "55000")
-    if column.type_oid not in (20, 21, 23):
-        raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     wanted = ColumnDefinition(
         column.name,
         column.type_oid,

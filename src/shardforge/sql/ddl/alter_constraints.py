@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import (
     Sharding,
     Table,
 )
+from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.backfill import (
     build_index,
@@ -26,6 +27,7 @@ from shardforge.sql.ddl.backfill import (
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.conversion import copied_columns
 from shardforge.sql.ddl.definition import (
+    CheckDefinition,
     Definition,
     ForeignKeyDefinition,
     KeyDefinition,
@@ -33,6 +35,7 @@ from shardforge.sql.ddl.definition import (
 )
 from shardforge.sql.ddl.drop_index import forget_reference, remove_index
 from shardforge.sql.ddl.exclusions import add_exclusion
+from shardforge.sql.ddl.inheritance import check_descent, with_check_descent
 from shardforge.sql.ddl.rewrite import rewrite
 from shardforge.sql.ddl.storage_options import read_options
 
@@ -52,14 +55,22 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     for key in definition.keys:
         table = await add_key(ddl, table, key)
     for check in definition.checks:
-        table = await build.add_check(ddl, table, check)
-        if check.validated:
-            await verify_check(ddl, table, table.checks[-1])
-        table = await _put(ddl, table)
+        table = await _put(ddl, await _with_check(ddl, table, check))
     for foreign_key in definition.foreign_keys:
         table = await add_foreign_key(ddl, table, foreign_key)
     for exclusion in definition.exclusions:
         table = await add_exclusion(ddl, table, exclusion)
+    return table
+
+
+async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+    """The table with a new CHECK. One that it has only inherited so far becomes its own as well."""
+    if any(check.name == wanted.name and not check_descent(table, check).local for check in table.checks):
+        own = build.merge_check(ddl, table, await build.new_check(ddl, table, wanted))
+        return with_check_descent(table, own, Descent(check_descent(table, own).parents))
+    table = await build.add_check(ddl, table, wanted)
+    if wanted.validated:
+        await verify_check(ddl, table, table.checks[-1])
     return table
 
 
@@ -91,6 +102,8 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
         taken = _existing_index(ddl, table, wanted)
         by_id = {c.id: c.name for c in table.columns}
         wanted.columns = [by_id[part.column_id] for part in taken.columns]
+        wanted.include = [by_id[attnum] for attnum in taken.include]
+        wanted.nulls_not_distinct = taken.nulls_not_distinct
         if wanted.name is not None and wanted.name != taken.name:
             ddl.notice(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{taken.name}" to "{wanted.name}"')
         wanted.name = wanted.name or taken.name
@@ -110,12 +123,15 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
 
 
 def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
+    if table.partitioning is not None:
+        raise QueryError("ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables", "0A000")
     index = next((i for i in table.indexes if i.name == wanted.using_index), None)
     if index is None:
         raise QueryError(f'index "{wanted.using_index}" does not exist', "42704")
     if index.constraint:
         raise QueryError(f'index "{index.name}" is already associated with a constraint', "55000")
-    word = "PRIMARY KEY" if wanted.primary else "UNIQUE"
+    if index.state != "public":
+        raise QueryError(f'index "{index.name}" is not valid', "55000")
     detail = "Cannot create a primary key or unique constraint using such an index."
     if not index.unique:
         raise QueryError(f'"{index.name}" is not a unique index', "42809", detail=detail)
@@ -123,14 +139,10 @@ def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
         raise QueryError(f'"{index.name}" is a partial index', "42809", detail=detail)
     if any(part.column_id == 0 for part in index.columns):
         raise QueryError(f'index "{index.name}" contains expressions', "42809", detail=detail)
-    if any(part.descending or part.nulls_first for part in index.columns):
-        raise QueryError(
-            f'index "{index.name}" column number 1 does not have default sorting behavior',
-            "42809",
-            detail=detail,
-        )
-    if index.include and word == "PRIMARY KEY":
-        raise unsupported("a primary key from an index with INCLUDE columns")
+    for number, part in enumerate(index.columns, start=1):
+        if part.descending or part.nulls_first or part.operator_class or part.collation:
+            message = f'index "{index.name}" column number {number} does not have default sorting behavior'
+            raise QueryError(message, "42809", detail=detail)
     return index
 
 

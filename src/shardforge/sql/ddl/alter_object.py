@@ -52,7 +52,7 @@ from shardforge.sql.ddl.view_query import DependentViews, stored_text
 from shardforge.sql.parse.statements import parse_query
 
 Stored = Table | View | Sequence
-_KIND = {
+_KIND: Final[dict[str, tuple[type, ...]]] = {
     "OBJECT_TABLE": (
         Table,
         View,
@@ -62,6 +62,7 @@ _KIND = {
     "OBJECT_VIEW": (View,),
     "OBJECT_MATVIEW": (Table,),
     "OBJECT_SEQUENCE": (Sequence,),
+    "OBJECT_FOREIGN_TABLE": (),  # there are none, but IF EXISTS may name one
     "OBJECT_INDEX": (IndexRelation, Table, View, Sequence),
 }
 _TAG = {
@@ -70,6 +71,7 @@ _TAG = {
     "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
     "OBJECT_SEQUENCE": "ALTER SEQUENCE",
     "OBJECT_INDEX": "ALTER INDEX",
+    "OBJECT_FOREIGN_TABLE": "ALTER FOREIGN TABLE",
     "OBJECT_SCHEMA": "ALTER SCHEMA",
     "OBJECT_DATABASE": "ALTER DATABASE",
     "OBJECT_ROLE": "ALTER ROLE",
@@ -167,8 +169,6 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
         return
     if not isinstance(found, (Table, View)):
         raise QueryError(f'cannot rename columns of relation "{found.name}"', "42809")
-    if isinstance(found, Table) and found.bound is not None:
-        raise QueryError(f'cannot rename inherited column "{node["subname"]}"', "42P16")
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # before any change: one of them may get a child meanwhile
         await ddl.lock_exclusively(relation)
@@ -186,6 +186,8 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
         if old in build.SYSTEM_COLUMNS:
             raise QueryError(f'cannot rename system column "{old}"', "0A000")
         raise QueryError(f'column "{old}" does not exist', "42703")
+    if name in build.SYSTEM_COLUMNS:
+        raise QueryError(f'column name "{name}" conflicts with a system column name', "42701")
     if any(c.name == name for c in live):
         raise QueryError(f'column "{name}" of relation "{relation.name}" already exists', "42701")
     views = await DependentViews.of(ddl, relation.id, columns=(old, name))

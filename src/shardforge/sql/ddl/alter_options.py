@@ -10,14 +10,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Sharding, Table
+from shardforge.sql.catalog.descriptors import Index, Sharding, Table
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.alter_constraints import check_shard_key
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.conversion import copied_columns
+from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.rewrite import rewrite
-from shardforge.sql.ddl.storage_options import kept, read_options, sharding_of
+from shardforge.sql.ddl.storage_options import changed_options, kept, named_options, sharding_of
 from shardforge.sql.types.registry import format_type
+from shardforge.sql.virtual.indexes import is_valid
 from shardforge.storedtypes import element_of, is_composite, range_of, subtype_of
 
 _PLACING: Final = frozenset({"shard_key", "sharding"})
@@ -40,28 +42,73 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
 
 
 async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET (...). Of shard_key and sharding the one that is set takes the place of the other."""
-    given = read_options(command["def"]["List"]["items"])
-    options = dict(option.split("=", 1) for option in table.options)
-    if _PLACING & given.keys():
-        options = {name: value for name, value in options.items() if name not in _PLACING}
-    options.update(given)
-    return await _put(ddl, table, options, placed=bool(_PLACING & given.keys()))
+    """SET and RESET (...). Of shard_key and sharding, the one that is set takes the place of the other.
+
+    Without either, rows live as the configuration says.
+    """
+    options = changed_options(table.options, command)
+    named = _PLACING & named_options(command)
+    if command["subtype"] == "AT_ResetRelOptions":
+        named &= {option.partition("=")[0] for option in table.options}
+    elif named:
+        options = {name: value for name, value in options.items() if name not in _PLACING - named}
+    new = replace(table, options=kept(options))
+    if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
+        new = replace(new, sharding=sharding)
+        return await rewrite(ddl, table, new, copied_columns(table, new))
+    return await _noted(ddl, new)
 
 
-async def reset_options(ddl: Ddl, table: Table, command: Node) -> Table:
-    """RESET (...); without shard_key and sharding rows live as the configuration says."""
-    names = {item["DefElem"]["defname"] for item in command["def"]["List"]["items"]}
-    options = dict(option.split("=", 1) for option in table.options)
-    left = {name: value for name, value in options.items() if name not in names}
-    return await _put(ddl, table, left, placed=bool(_PLACING & options.keys() & names))
+async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET STATISTICS, SET STORAGE, and SET and RESET (...) of a column, which mean nothing here. Raises: 42703."""
+    if "name" not in command:
+        raise QueryError("cannot refer to non-index column by number", "0A000")
+    build.existing_column(table, command["name"])
+    return table
+
+
+def check_index_statistics(table: Table, index: Index, command: Node) -> None:
+    """Raises: 42703 or 0A000 unless ALTER INDEX ... SET STATISTICS is about an expression."""
+    if "name" in command:
+        return
+    number = int(command["num"])
+    attnums = [*(part.column_id for part in index.columns), *index.include]
+    if number > len(attnums):
+        raise QueryError(f'column number {number} of relation "{index.name}" does not exist', "42703")
+    for column in table.columns:
+        if column.id == attnums[number - 1]:
+            word = "included" if number > len(index.columns) else "non-expression"
+            message = f'cannot alter statistics on {word} column "{column.name}" of index "{index.name}"'
+            raise QueryError(message, "0A000")
+
+
+def index_named(ddl: Ddl, table: Table, name: str) -> Index:
+    """The table's index of this name. Raises: 42704, or 42809 for another relation."""
+    for index in build.public_indexes(table):
+        if index.name == name:
+            return index
+    if ddl.catalog.relation_in(schema_of(ddl, table), name) is not None:
+        raise QueryError(f'"{name}" is not an index for table "{table.name}"', "42809")
+    raise QueryError(f'index "{name}" for table "{table.name}" does not exist', "42704")
+
+
+def check_clusterable(ddl: Ddl, table: Table, name: str) -> None:
+    """Raises: 42704, 42809 or 0A000 unless the table could be ordered by the index of this name."""
+    index = index_named(ddl, table, name)
+    if index.method not in ("btree", "gist"):
+        message = f'cannot cluster on index "{name}" because access method does not support clustering'
+        raise QueryError(message, "0A000")
+    if index.predicate is not None:
+        raise QueryError(f'cannot cluster on partial index "{name}"', "0A000")
+    if not is_valid(ddl.catalog, table, index):
+        raise QueryError(f'cannot cluster on invalid index "{name}"', "0A000")
 
 
 async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
-    """CLUSTER ON, and SET WITHOUT CLUSTER, which names no index. Raises: 42704, 42809."""
+    """CLUSTER ON, and SET WITHOUT CLUSTER, which names no index. Raises: 42704, 42809, 0A000."""
     name = command.get("name")
-    if name is not None and all(index.name != name for index in table.indexes):
-        raise QueryError(f'index "{name}" for table "{table.name}" does not exist', "42704")
+    if name is not None:
+        check_clusterable(ddl, table, name)
     if table.partitioning is not None:
         raise QueryError("cannot mark index clustered in partitioned table", "0A000")
     indexes = tuple(replace(index, clustered=index.name == name) for index in table.indexes)
@@ -69,38 +116,48 @@ async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET LOGGED and SET UNLOGGED. The rows of every table are logged."""
-    return await _noted(ddl, replace(table, unlogged=command["subtype"] == "AT_SetUnLogged"))
+    """SET LOGGED and SET UNLOGGED. The rows of every table are logged. Raises: 42P16."""
+    unlogged = command["subtype"] == "AT_SetUnLogged"
+    if table.temporary_session:
+        raise QueryError(f'cannot change logged status of table "{table.name}" because it is temporary', "42P16")
+    if unlogged == table.unlogged:
+        return table
+    # A dump must load into PostgreSQL, where a logged table cannot refer to an unlogged one.
+    related = table.referenced_by if unlogged else [key.target for key in table.foreign_keys]
+    for other in map(ddl.catalog.table_by_id, related):
+        if other is not None and other.id != table.id and other.unlogged != unlogged:
+            new, old = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
+            message = f'could not change table "{table.name}" to {new} because it references {old} table'
+            raise QueryError(f'{message} "{other.name}"', "42P16")
+    return await _noted(ddl, replace(table, unlogged=unlogged))
 
 
 async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
-    """REPLICA IDENTITY. Change feeds do not depend on it. Raises: 42704, 42809."""
+    """REPLICA IDENTITY. Change feeds do not depend on it. Raises: 42704, 42809, 0A000."""
     node = command["def"]["ReplicaIdentityStmt"]
     name = node.get("name")
     if name is not None:
-        named = next((index for index in table.indexes if index.name == name), None)
-        if named is None:
-            raise QueryError(f'index "{name}" for table "{table.name}" does not exist', "42704")
-        if not named.unique:
-            raise QueryError(f'cannot use non-unique index "{name}" as replica identity', "42809")
+        _check_identifies(table, index_named(ddl, table, name))
     indexes = tuple(replace(index, replica_identity=index.name == name) for index in table.indexes)
     return await _noted(ddl, replace(table, indexes=indexes, replica_identity=node["identity_type"]))
+
+
+def _check_identifies(table: Table, index: Index) -> None:
+    """Raises: 42809 or 0A000 unless the index has a key of its own for each row, at all times."""
+    if not index.admits_once:
+        raise QueryError(f'cannot use non-unique index "{index.name}" as replica identity', "42809")
+    attnums = [part.column_id for part in index.columns]
+    flaws = {"non-immediate": index.deferrable, "expression": 0 in attnums, "partial": index.predicate is not None}
+    for word, found in flaws.items():
+        if found:
+            raise QueryError(f'cannot use {word} index "{index.name}" as replica identity', "0A000")
+    for column in table.columns:
+        if column.id in attnums and not column.not_null:
+            message = f'index "{index.name}" cannot be used as replica identity because column "{column.name}"'
+            raise QueryError(f"{message} is nullable", "42809")
 
 
 async def _noted(ddl: Ddl, table: Table) -> Table:
     changed = replace(table, version=table.version + 1)
     await ddl.put(changed)
     return changed
-
-
-async def _put(ddl: Ddl, table: Table, options: dict[str, str], *, placed: bool) -> Table:
-    new = replace(table, options=kept(options))
-    if placed:
-        sharding = sharding_for(ddl, table, options)
-        if sharding != table.sharding:
-            new = replace(new, sharding=sharding)
-            return await rewrite(ddl, table, new, copied_columns(table, new))
-    await ddl.lock_exclusively(table)
-    new = replace(new, version=table.version + 1)
-    await ddl.put(new)
-    return new

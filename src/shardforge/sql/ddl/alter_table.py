@@ -20,8 +20,9 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import alter_columns as columns
 from shardforge.sql.ddl import alter_constraints as constraints
 from shardforge.sql.ddl import alter_options as options
+from shardforge.sql.ddl.alter_locks import lock_mode
 from shardforge.sql.ddl.alter_object import find_altered
-from shardforge.sql.ddl.alter_type import alter_types
+from shardforge.sql.ddl.alter_type import alter_types, read_by_using
 from shardforge.sql.ddl.backfill import has_rows
 from shardforge.sql.ddl.composite_types import alter_composite
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
@@ -32,16 +33,16 @@ from shardforge.sql.ddl.partition_changes import (
     attach_index,
     attach_partition,
     before_detaching,
-    check_inherited,
     detach_partition,
     passed_commands,
 )
+from shardforge.sql.ddl.partition_rules import check_commands
 from shardforge.sql.ddl.partitions import pass_on
 from shardforge.sql.ddl.policies import SWITCHES, switch_row_security
 from shardforge.sql.ddl.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.rules import ENABLED as RULES_ENABLED
 from shardforge.sql.ddl.rules import enable_rule
-from shardforge.sql.ddl.storage_options import kept, read_options
+from shardforge.sql.ddl.storage_options import changed_options, kept
 from shardforge.sql.ddl.triggers import ENABLED, enable_triggers
 from shardforge.sql.ddl.view_options import alter_view_options
 
@@ -54,6 +55,7 @@ _TAGS: Final = {
     "OBJECT_VIEW": "ALTER VIEW",
     "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
     "OBJECT_SEQUENCE": "ALTER SEQUENCE",
+    "OBJECT_FOREIGN_TABLE": "ALTER FOREIGN TABLE",
 }
 
 
@@ -76,11 +78,11 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_AlterConstraint": (5, constraints.alter_constraint),
     "AT_ValidateConstraint": (5, constraints.validate_constraint),
     "AT_SetRelOptions": (5, options.set_options),
-    "AT_ResetRelOptions": (5, options.reset_options),
-    "AT_SetStatistics": (5, _nothing),
-    "AT_SetOptions": (5, _nothing),
-    "AT_ResetOptions": (5, _nothing),
-    "AT_SetStorage": (5, _nothing),
+    "AT_ResetRelOptions": (5, options.set_options),
+    "AT_SetStatistics": (5, options.tune_column),
+    "AT_SetOptions": (5, options.tune_column),
+    "AT_ResetOptions": (5, options.tune_column),
+    "AT_SetStorage": (5, options.tune_column),
     "AT_SetLogged": (5, options.set_logged),
     "AT_SetUnLogged": (5, options.set_logged),
     "AT_ClusterOn": (5, options.cluster_on),
@@ -95,7 +97,6 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     **dict.fromkeys(SWITCHES, (5, switch_row_security)),
     **dict.fromkeys(RULES_ENABLED, (5, enable_rule)),
 }
-_LIGHT: Final = frozenset({"AT_ValidateConstraint", "AT_SetStatistics", "AT_SetOptions"})
 _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
@@ -109,11 +110,15 @@ async def alter_table(ddl: Ddl, node: Node) -> str:
         return await alter_family(ddl, found, node, _alter)
     if not isinstance(found, Table) or (found.partitioning is None and found.bound is None):
         return await _alter(ddl, node)
-    check_inherited(ddl, found, node)
+    only = not node["relation"].get("inh")
+    await check_commands(ddl, found, [item["AlterTableCmd"] for item in node["cmds"]], only=only)
     tag = await _alter(ddl, node)
     now = ddl.catalog.table_by_id(found.id)
-    if node["relation"].get("inh") and now is not None and now.partitioning is not None:
-        await _alter_partitions(ddl, found, now, node)
+    if now is not None and now.partitioning is not None:
+        if only:  # the partitions lose the keys that their table has lost, and get none of its new ones
+            await pass_on(ddl, replace(found, indexes=(*found.indexes, *now.indexes)))
+        else:
+            await _alter_partitions(ddl, found, now, node)
     return tag
 
 
@@ -125,8 +130,7 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
             schema, name = ddl.catalog.qualified_name(partition)
             relation = {"schemaname": schema, "relname": name, "inh": True}
             inner = {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]}
-            known = ddl.catalog.table_by_id(partition.id)
-            assert known is not None, "its table is locked"
+            known = await ddl.lock(partition, ddl.strongest_lock(table))
             await _alter(ddl, inner)
             now = ddl.catalog.table_by_id(partition.id)
             if now is not None and now.partitioning is not None:
@@ -152,7 +156,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     for command in commands:
         if command["subtype"] not in _COMMANDS and command["subtype"] not in ("AT_ChangeOwner", "AT_AlterColumnType"):
             raise unsupported(_what(command["subtype"]))
-    mode = max(map(_lock_mode, commands))
+    mode = lock_mode(commands)
     if mode is TableLockMode.ACCESS_EXCLUSIVE and await _admits_writers(ddl, found, commands):
         mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
     if commands[0]["subtype"] == "AT_DetachPartition":
@@ -161,7 +165,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     if has_children(table) and not has_children(found):  # whom the commands concern, too
         raise OutdatedError
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
-    for command in sorted(commands, key=_pass):
+    late = read_by_using(commands)
+    for command in sorted(commands, key=lambda one: (_TYPE_PASS, True) if one in late else (_pass(one), False)):
         if command["subtype"] == "AT_AlterColumnType":
             if command is retyped[0]:
                 table = await alter_types(ddl, table, retyped)
@@ -199,18 +204,6 @@ def _pass(command: Node) -> int:
     if subtype == "AT_ColumnDefault" and "def" not in command:
         return 0
     return _COMMANDS[subtype][0] if subtype in _COMMANDS else 5
-
-
-def _lock_mode(command: Node) -> TableLockMode:
-    """What has to wait for a command: most let nobody read meanwhile."""
-    subtype = command["subtype"]
-    if subtype in _LIGHT:
-        return TableLockMode.SHARE_UPDATE_EXCLUSIVE
-    if subtype in ENABLED:
-        return TableLockMode.SHARE_ROW_EXCLUSIVE
-    if subtype == "AT_AddConstraint" and command["def"]["Constraint"]["contype"] == "CONSTR_FOREIGN":
-        return TableLockMode.SHARE_ROW_EXCLUSIVE
-    return TableLockMode.ACCESS_EXCLUSIVE
 
 
 async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
@@ -265,16 +258,15 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
 
 async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
     if command["subtype"] == "AT_SetStatistics":
+        options.check_index_statistics(found.table, found.index, command)
         return
     if command["subtype"] not in ("AT_SetRelOptions", "AT_ResetRelOptions"):
         raise unsupported(_what(command["subtype"]).replace("TABLE", "INDEX"))
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    given = dict(option.split("=", 1) for option in found.index.options)
-    items = command["def"]["List"]["items"]
-    if command["subtype"] == "AT_SetRelOptions":
-        given.update(read_options(items, index=True))
-    else:
-        for item in items:
-            given.pop(item["DefElem"]["defname"], None)
-    indexes = tuple(replace(i, options=kept(given)) if i.id == found.id else i for i in table.indexes)
+    indexes = tuple(
+        replace(index, options=kept(changed_options(index.options, command, index=True)))
+        if index.id == found.id
+        else index
+        for index in table.indexes
+    )
     await ddl.put(replace(table, indexes=indexes, version=table.version + 1))

@@ -7,6 +7,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from shardforge.sql.ddl.create_index import require_class
 from shardforge.sql.ddl.definition import check_collation
 from shardforge.sql.ddl.dependencies import describe
 from shardforge.sql.ddl.files import is_convertible
+from shardforge.sql.ddl.partition_keys import check_not_in_key
 from shardforge.sql.ddl.policies import check_no_policy
 from shardforge.sql.ddl.rewrite import rewrite_columns
 from shardforge.sql.ddl.sequence_ddl import change_sequence
@@ -90,6 +92,24 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     return new
 
 
+def read_by_using(commands: list[Node]) -> list[Node]:
+    """The DROP COLUMN commands whose columns a USING of the same statement may read. They wait for the new types."""
+    retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
+    read = set(_names_in([command["def"]["ColumnDef"].get("raw_default") for command in retyped]))
+    return [command for command in commands if command["subtype"] == "AT_DropColumn" and command["name"] in read]
+
+
+def _names_in(node: object) -> Iterator[str]:
+    """The names in the column references of a parse tree."""
+    if isinstance(node, dict):
+        yield from (
+            field["String"]["sval"] for field in node.get("ColumnRef", {}).get("fields", []) if "String" in field
+        )
+        node = list(node.values())
+    for child in node if isinstance(node, list) else ():
+        yield from _names_in(child)
+
+
 def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
     value = evaluator(ddl, table, column.value)
     return Taken(value) if column.assigned and is_convertible(column.old, column.new) else value
@@ -97,6 +117,7 @@ def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
 
 def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     column = build.existing_column(table, command["name"])
+    check_not_in_key(ddl, table, column, "alter")
     node = command["def"]["ColumnDef"]
     type_oid, typmod, domain = column_type(ddl, node["typeName"], column.name)
     if column.generated is not None and "raw_default" in node:

@@ -39,7 +39,7 @@ from shardforge.sql.catalog.snapshot import (
     Descriptor,
 )
 from shardforge.sql.catalog.store import CatalogStore, names_of
-from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
+from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl import authority
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
@@ -283,6 +283,10 @@ class Ddl:
         owner, timeout_ms = self.ctx.lock_owner, self.transaction.lock_timeout_ms
         await self.store.locks.acquire(owner, key, mode, timeout_ms=timeout_ms, name=name)
         self.ctx.catalog = self.store.refresh(self.ctx.catalog)
+
+    def strongest_lock(self, table: Table) -> TableLockMode:
+        """The strongest mode in which this transaction has locked a table. Its partitions and children need no more."""
+        return modes_of(self.ctx.lock_owner.held[table.id])[-1]
 
     def admits_writers(self, table: Table) -> bool:
         """Whether others may write to the table beside this statement, which then holds a weaker lock."""

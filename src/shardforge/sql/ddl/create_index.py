@@ -24,6 +24,7 @@ from shardforge.sql.ddl.backfill import build_index
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import check_collation, sort_keys_of
 from shardforge.sql.ddl.names import checked_name, find, find_table, schema_of, strings
+from shardforge.sql.ddl.partition_keys import check_unique
 from shardforge.sql.ddl.storage_options import kept, read_options
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
@@ -97,6 +98,7 @@ async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
         options=kept(options),
         nulls_not_distinct=bool(node.get("nulls_not_distinct")),
     )
+    check_unique(table, index)
     if method in _IN_ORDER:
         check_kept(index)
     return build.with_index(table, index), index
@@ -197,7 +199,9 @@ def included(table: Table, node: Node) -> int:
 
 async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
     """ALTER INDEX RENAME: a constraint's index and the constraint are one object here."""
-    table = await ddl.lock_exclusively(found.table)
+    table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     ddl.ensure_free(schema_of(ddl, table), name)
+    if found.index.constraint and name in build.constraint_names(table):
+        raise build.duplicate_constraint(name, table.name)
     indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)
     await ddl.put(replace(table, indexes=indexes, version=table.version + 1))

@@ -31,6 +31,8 @@ from shardforge.sql.ddl.exclusions import with_exclusion
 from shardforge.sql.ddl.inheritance import merge, read_parents, settled, tell_parents
 from shardforge.sql.ddl.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
+from shardforge.sql.ddl.partition_keys import check_indexes
+from shardforge.sql.ddl.partition_rules import check_persistence
 from shardforge.sql.ddl.statistics import copy_statistics
 from shardforge.sql.ddl.storage_options import kept, read_options
 from shardforge.sql.ddl.types import require_storable
@@ -51,12 +53,13 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     definition = Definition()
     parent = await _parent(ddl, node)
     if parent is not None:
+        check_persistence(parent, temporary=bool(schema.temporary_session), verb="create")
         partitions.inherited(parent, definition)
     likes: list[tuple[Table, int]] = []
     for element in node.get("tableElts", []):
         match element:
             case {"ColumnDef": column} if parent is not None:
-                read_column_options(column, name, definition)
+                read_column_options(column, name, definition, "partitions")
             case {"ColumnDef": column}:
                 read_column(ddl, column, name, definition)
             case {"Constraint": constraint}:
@@ -67,15 +70,13 @@ async def create_table(ddl: Ddl, node: Node) -> str:
                 raise unsupported("this element of CREATE TABLE")
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
     heritage = merge(ddl, parents, definition) if parents else None
-    table, extras = await _build(ddl, schema, name, definition, options)
+    table, extras = await _build(ddl, schema, name, definition, options, node.get("partspec"))
     if heritage is not None:
-        table = settled(ddl, table, heritage)
+        table = await settled(ddl, table, heritage)
     table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), unlogged=_is_unlogged(relation))
     for source, wanted in likes:
         table = await finish_like(ddl, table, source, wanted)
-    if "partspec" in node:
-        table = replace(table, partitioning=partitions.read_partitioning(ddl, table, node["partspec"]))
-        partitions.check_unique(table, [index for index in table.indexes if index.name])
+    check_indexes(table)
     bound = None if parent is None else await partitions.read_bound(ddl, parent, name, node["partbound"])
     await _write(ddl, table, extras)
     for source, wanted in likes:
@@ -93,12 +94,16 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
         return None
     found = find_table(ddl, node["inhRelations"][0]["RangeVar"])
     assert found is not None, "a missing table is an error here"
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
     return await ddl.lock_exclusively(found)
 
 
 def _refuse(node: Node) -> None:
     if node.get("ofTypename"):
         raise unsupported("a typed table (OF)")
+    if "accessMethod" in node and "partspec" in node:
+        raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
     if node.get("accessMethod", "heap") != "heap":
         raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
     if node.get("tablespacename", "pg_default") != "pg_default":
@@ -132,7 +137,7 @@ async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bo
 
 
 async def _build(
-    ddl: Ddl, schema: Schema, name: str, definition: Definition, options: Options
+    ddl: Ddl, schema: Schema, name: str, definition: Definition, options: Options, partition_by: Node | None = None
 ) -> tuple[Table, build.Extras]:
     """The descriptor of a new table."""
     oid, row_type = await ddl.new_oid(), await ddl.new_row_type()
@@ -160,8 +165,14 @@ async def _build(
         table = await build.add_column(ddl, table, column, extras)
     for column in definition.columns:
         table = build.add_generated(ddl, table, column)
+    if partition_by is not None:
+        table = replace(table, partitioning=partitions.read_partitioning(ddl, table, partition_by))
+    inherited = {check.name for check in definition.checks if check.inherited}
     for check in definition.checks:
-        table = await build.add_check(ddl, table, check)
+        if check.name in inherited and not check.inherited:
+            build.merge_check(ddl, table, await build.new_check(ddl, table, check))
+        else:
+            table = await build.add_check(ddl, table, check)
     for key in sorted(definition.keys, key=lambda key: not key.primary):
         if key.using_index is not None:
             raise QueryError("cannot use an existing index in CREATE TABLE", "0A000")

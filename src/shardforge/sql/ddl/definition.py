@@ -81,6 +81,8 @@ class CheckDefinition:
     validated: bool = True
     text: str | None = None
     no_inherit: bool = False
+    inherited: bool = False
+    """Whether a new partition has it from its table. The partition may repeat it by name."""
 
 
 @dataclass(slots=True)
@@ -123,6 +125,8 @@ class Definition:
     checks: list[CheckDefinition] = field(default_factory=list)
     foreign_keys: list[ForeignKeyDefinition] = field(default_factory=list)
     exclusions: list[ExclusionDefinition] = field(default_factory=list)
+    with_options: set[str] = field(default_factory=set)
+    """The columns that `read_column_options` has read."""
 
 
 def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDefinition:
@@ -145,13 +149,23 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
     return column
 
 
-def read_column_options(node: Node, table: str, into: Definition) -> None:
-    """Collect what a partition says of a column that it has from its table. Raises: 42703."""
+def read_column_options(node: Node, table: str, into: Definition, owners: str) -> None:
+    """Collect what a partition says of a column that it has from its table.
+
+    `owners`: what messages call such tables. Raises: 42703, 42701, 0A000.
+    """
     name = node["colname"]
     column = next((known for known in into.columns if known.name == name), None)
     if column is None:
         raise QueryError(f'column "{name}" does not exist', "42703")
+    if name in into.with_options:
+        raise QueryError(f'column "{name}" specified more than once', "42701")
+    into.with_options.add(name)
     given = [item["Constraint"] for item in node.get("constraints", [])]
+    for constraint in given:
+        if constraint["contype"] in ("CONSTR_IDENTITY", "CONSTR_GENERATED"):
+            word = constraint["contype"].removeprefix("CONSTR_").lower()
+            raise QueryError(f"{word} columns are not supported on {owners}", "0A000")
     if any(constraint["contype"] == "CONSTR_DEFAULT" for constraint in given):
         column.default_text = None
     _Constraints(table, column, into, nullability=None).read(given)

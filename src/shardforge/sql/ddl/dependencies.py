@@ -53,6 +53,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop_plan import DropPlan
 from shardforge.sql.ddl.mentions import Mentions
+from shardforge.sql.ddl.partition_keys import is_in_key
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
@@ -446,6 +447,10 @@ class Dependents:
         def named(text: str | None) -> bool:
             return text is not None and (used in types_named(text) or used in routines_named(text))
 
+        if table.partitioning is not None and any(named(part.expression) for part in table.partitioning.columns):
+            self._add(table, because)
+        if table.id in self._plan.relations:
+            return
         place = describe(self._ddl, table)
         gone = {column_id for table_id, column_id in self._plan.columns if table_id == table.id}
         for column in table.columns:
@@ -470,7 +475,9 @@ class Dependents:
                 self._index(table, index, because)
 
     def _column(self, table: Table, column: Column, because: str) -> None:
-        if (table.id, column.id) not in self._plan.columns:
+        if is_in_key(self._ddl, table, column):  # the table cannot be without it
+            self._add(table, because)
+        elif (table.id, column.id) not in self._plan.columns and table.id not in self._plan.relations:
             self._plan.columns[table.id, column.id] = (table, column)
             what = f"column {column.name} of {describe(self._ddl, table)}"
             self._plan.reports.append((what, because))

@@ -23,6 +23,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.create_index import check_kept, check_method, included, index_part
 from shardforge.sql.ddl.definition import ExclusionDefinition
 from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.partition_keys import no_exclusions
 from shardforge.sql.ddl.storage_options import kept, read_options
 from shardforge.sql.execute.exclusions import Comparison, conflict_detail
 from shardforge.sql.pgdata import OperatorRow
@@ -39,6 +40,8 @@ _OF_OTHERS: Final = ("=", "<>", "&&")
 
 async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
     """The table with the constraint's index. Raises: 42710, 42P07, 42809, and what CREATE INDEX raises."""
+    if table.partitioning is not None:
+        raise no_exclusions()
     method = wanted.method
     elements = [element for element, _ in wanted.elements]
     check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})

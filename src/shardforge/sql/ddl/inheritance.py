@@ -16,7 +16,6 @@ from shardforge.sql.catalog.descriptors import Check, Column, Table
 from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import CheckDefinition, ColumnDefinition, Definition
@@ -187,19 +186,11 @@ def _merge_checks(parents: list[Table], into: Definition, found: Heritage) -> No
     into.checks[:] = [*(CheckDefinition(name, None, text=text) for name, text in texts.items()), *own]
 
 
-def settled(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
+async def settled(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
     """The new table, with its place in the family. Raises: 42710 where CHECKs of one name differ."""
-    checks = {check.name: check for check in table.checks}
     for again in heritage.again:
         assert again.name is not None, "it is a parent's name"
-        known = checks[again.name]
-        text = again.text if again.expression is None else expressions.check(ddl, table, again.expression)[0]
-        if text != known.expression:
-            raise build.duplicate_constraint(known.name, table.name)
-        if again.no_inherit:
-            message = f'constraint "{known.name}" conflicts with inherited constraint on relation "{table.name}"'
-            raise QueryError(message, "42710")
-        ddl.notice(f'merging constraint "{known.name}" with inherited definition')
+        build.merge_check(ddl, table, await build.new_check(ddl, table, again))
         heritage.checks[again.name] = Descent(heritage.checks[again.name].parents)
     return replace(
         table,
@@ -234,6 +225,54 @@ def check_descent(table: Table, check: Check) -> Descent:
     return Descent() if table.inheritance is None else table.inheritance.checks.get(check.oid, Descent())
 
 
+def with_check_descent(table: Table, check: Check, descent: Descent) -> Table:
+    """The table with another origin for one of its CHECKs."""
+    place = table.inheritance or Inheritance()
+    return replace(table, inheritance=replace(place, checks={**place.checks, check.oid: descent}))
+
+
 def column_descent(table: Table, column: Column) -> Descent:
     """Where a column comes from."""
     return Descent() if table.inheritance is None else table.inheritance.columns.get(column.id, Descent())
+
+
+# ---- an existing table as a child or partition ---------------------------------------------------
+
+
+def check_same_type(child: Table, own: Column, column: Column) -> None:
+    """Raises: 42804 or 42P21 unless a child's column has the type and collation of its parent's."""
+    if _type(own) != _type(column):
+        raise QueryError(f'child table "{child.name}" has different type for column "{own.name}"', "42804")
+    if own.collation != column.collation:
+        raise QueryError(f'child table "{child.name}" has different collation for column "{own.name}"', "42P21")
+
+
+def own_column(table: Table, column: Column) -> Column:
+    """The table's column for one of a parent. Raises: 42804, 42P21."""
+    own = build.column_named(table, column.name)
+    if own is None:
+        raise QueryError(f'child table is missing column "{column.name}"', "42804")
+    check_same_type(table, own, column)
+    if column.not_null and not own.not_null:
+        raise QueryError(f'column "{column.name}" in child table must be marked NOT NULL', "42804")
+    if column.generated is not None and own.generated is None:
+        raise QueryError(f'column "{column.name}" in child table must be a generated column', "42804")
+    if column.generated is not None and own.generated != column.generated:
+        message = f'column "{column.name}" in child table has a conflicting generation expression'
+        raise QueryError(message, "42804")
+    return own
+
+
+def own_check(table: Table, check: Check) -> Check:
+    """The table's CHECK for one of a parent. Raises: 42804, 42P17."""
+    own = next((own for own in table.checks if own.name == check.name), None)
+    if own is None:
+        raise QueryError(f'child table is missing constraint "{check.name}"', "42804")
+    if own.expression != check.expression:
+        message = f'child table "{table.name}" has different definition for check constraint "{check.name}"'
+        raise QueryError(message, "42804")
+    reason = "non-inherited" if own.no_inherit else "NOT VALID" if check.validated and not own.validated else ""
+    if reason:
+        message = f'constraint "{own.name}" conflicts with {reason} constraint on child table "{table.name}"'
+        raise QueryError(message, "42P17")
+    return own

@@ -19,11 +19,24 @@ from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.alter_constraints import without_check
+from shardforge.sql.ddl.alter_locks import lock_mode
+from shardforge.sql.ddl.alter_type import read_by_using
 from shardforge.sql.ddl.backfill import verify_check
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.inheritance import check_descent, check_parent, column_descent, tell_parents, with_place
-from shardforge.sql.ddl.names import find_table
+from shardforge.sql.ddl.inheritance import (
+    check_descent,
+    check_parent,
+    check_same_type,
+    column_descent,
+    own_check,
+    own_column,
+    tell_parents,
+    with_check_descent,
+    with_place,
+)
+from shardforge.sql.ddl.names import find_table, strings
 from shardforge.sql.ddl.partition_changes import as_stored
+from shardforge.sql.ddl.partition_rules import has_inherited_check
 
 Alter = Callable[[Ddl, Node], Awaitable[str]]
 _SAME: Final = frozenset(
@@ -39,24 +52,38 @@ async def alter_family(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
     only = not node["relation"].get("inh")
     for command in commands:
         _check_own(ddl, found, command, only=only)
-    before = await ddl.lock_exclusively(found) if has_children(found) else found
+    mode = lock_mode(commands)
+    before = await ddl.lock(found, mode) if has_children(found) else found
     for descendant, _ in () if only else descendants(ddl.catalog, before):
-        await ddl.lock_exclusively(descendant)  # before any change: it may get a child meanwhile
+        await ddl.lock(descendant, mode)  # before any change: it may get a child meanwhile
     tag = await alter(ddl, node)
     with ddl.permitted():
+        same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
+        retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
+        early = retyped if read_by_using(commands) else []  # before the descendants lose the columns that USING reads
+        await _alter_descendants(ddl, found, node, [] if only else early, alter)
         await _pass_columns(ddl, before, node, commands, alter, only=only)
-        same = [command for command in commands if command["subtype"] in _SAME]
-        for descendant, _ in descendants(ddl.catalog, _now(ddl, found)) if same and not only else ():
-            kept = [command for command in same if _concerns(descendant, command)]
-            await _alter_one(ddl, descendant, node, kept, alter)
+        await _alter_descendants(ddl, found, node, [] if only else [one for one in same if one not in early], alter)
         await _pass_checks(ddl, before, only=only)
     return tag
+
+
+def _not_null_by_key(commands: list[Node]) -> list[Node]:
+    """A new primary key is the parent's alone, but its columns become NOT NULL in the descendants too."""
+    constraints = [command["def"]["Constraint"] for command in commands if command["subtype"] == "AT_AddConstraint"]
+    keys = [strings(one.get("keys", [])) for one in constraints if one["contype"] == "CONSTR_PRIMARY"]
+    return [{"subtype": "AT_SetNotNull", "name": name} for key in keys for name in key]
 
 
 def _concerns(table: Table, command: Node) -> bool:
     """Whether a descendant has what a command is about: it may only have keys of its parent's columns."""
     validated = command["subtype"] == "AT_ValidateConstraint"
     return not validated or any(check.name == command["name"] for check in table.checks)
+
+
+async def _alter_descendants(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
+    for descendant, _ in descendants(ddl.catalog, _now(ddl, table)) if commands else ():
+        await _alter_one(ddl, descendant, node, [one for one in commands if _concerns(descendant, one)], alter)
 
 
 async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
@@ -99,7 +126,7 @@ def _check_own(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
         if came:
             raise QueryError("cannot drop generation expression from inherited column", "42P16")
         if alone:
-            raise QueryError("ALTER TABLE / DROP EXPRESSION must be applied to child tables too", "42P16")
+            raise QueryError("ALTER TABLE / DROP EXPRESSION must be applied to child tables too", "0A000")
     if subtype == "AT_AddColumn" and has_children(table):
         if alone and build.column_named(table, command["def"]["ColumnDef"]["colname"]) is None:
             raise QueryError("column must be added to child tables too", "42P16")
@@ -134,7 +161,8 @@ async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node
     table = _now(ddl, before)
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
     kept = {column.name for column in build.visible_columns(before)} - dropped
-    for child in children_of(ddl.catalog, table):
+    changes_columns = any(command["subtype"] in ("AT_AddColumn", "AT_DropColumn") for command in commands)
+    for child in children_of(ddl.catalog, table) if changes_columns else ():
         start = child = await ddl.lock_exclusively(child)
         passed: list[Node] = []
         for command in commands:
@@ -174,17 +202,10 @@ async def _descended(ddl: Ddl, table: Table, column: Column, descent: Descent) -
 
 async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
     """A child that has a column already which its parent has got. Raises: 42804, 42P21."""
-    _check_alike(child, own, column)
+    check_same_type(child, own, column)
     ddl.notice(f'merging definition of column "{own.name}" for child "{child.name}"')
     descent = column_descent(child, own)
     return await _descended(ddl, child, own, Descent(descent.parents + 1, descent.local))
-
-
-def _check_alike(child: Table, own: Column, column: Column) -> None:
-    if (own.type_oid, own.typmod, own.domain) != (column.type_oid, column.typmod, column.domain):
-        raise QueryError(f'child table "{child.name}" has different type for column "{own.name}"', "42804")
-    if own.collation != column.collation:
-        raise QueryError(f'child table "{child.name}" has different collation for column "{own.name}"', "42P21")
 
 
 # ---- CHECKs --------------------------------------------------------------------------------------
@@ -215,34 +236,20 @@ async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: 
         return child
     if descent == Descent(1, local=False) and not only:
         return await _put(ddl, without_check(child, own))
-    return await _put(ddl, _with_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
-
-
-def _with_descent(table: Table, check: Check, descent: Descent) -> Table:
-    place = table.inheritance or Inheritance()
-    return replace(table, inheritance=replace(place, checks={**place.checks, check.oid: descent}))
+    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
 
 
 async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
     """Raises: 42710 for another constraint of that name, 23514."""
-    own = _named(child, check)
-    if own is None:
-        if check.name in build.constraint_names(child):
-            raise build.duplicate_constraint(check.name, child.name)
+    if check.name not in build.constraint_names(child):
         made = replace(check, oid=await ddl.new_oid())
         if made.validated:
             await verify_check(ddl, child, made)
         child = replace(child, checks=(*child.checks, made))
-        return await _put(ddl, _with_descent(child, made, Descent(1, local=False)))
-    if own.expression != check.expression:
-        raise build.duplicate_constraint(check.name, child.name)
-    reason = "non-inherited" if own.no_inherit else "NOT VALID" if check.validated and not own.validated else ""
-    if reason:
-        message = f'constraint "{own.name}" conflicts with {reason} constraint on relation "{child.name}"'
-        raise QueryError(message, "42710")
-    ddl.notice(f'merging constraint "{own.name}" with inherited definition')
+        return await _put(ddl, with_check_descent(child, made, Descent(1, local=False)))
+    own = build.merge_check(ddl, child, check)
     descent = check_descent(child, own)
-    return await _put(ddl, _with_descent(child, own, Descent(descent.parents + 1, descent.local)))
+    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents + 1, descent.local)))
 
 
 def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
@@ -257,11 +264,13 @@ def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
         named = (check for check in member.checks if check.name == name and not check.no_inherit)
         return next((check_descent(member, check).parents for check in named), None)
 
-    if table.inheritance is None or parents(table) is None:
+    if parents(table) is None:
         return []
     what = f'inherited {"column" if of_column else "constraint"} "{name}"'
+    if table.bound is not None and (of_column or has_inherited_check(ddl, table, name)):
+        raise QueryError(f"cannot rename {what}", "42P16")
     found = descendants(ddl.catalog, table)
-    if found and not node["relation"].get("inh"):
+    if (found or table.partitions) and not node["relation"].get("inh"):
         raise QueryError(f"{what} must be renamed in child tables too", "42P16")
     if any((parents(member) or 0) > edges for member, edges in [(table, 0), *found]):
         raise QueryError(f"cannot rename {what}", "42P16")
@@ -286,12 +295,12 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'relation "{parent.name}" would be inherited from more than once', "42P07")
     columns, checks = dict(place.columns), dict(place.checks)
     for column in build.visible_columns(parent):
-        own = _own_column(table, column)
+        own = own_column(table, column)
         descent = column_descent(table, own)
         columns[own.id] = Descent(descent.parents + 1, descent.local)
     for check in parent.checks:
         if not check.no_inherit:
-            mine = _own_check(table, check)
+            mine = own_check(table, check)
             descent = check_descent(table, mine)
             checks[mine.oid] = Descent(descent.parents + 1, descent.local)
     place = replace(place, parents=(*place.parents, parent.id), columns=columns, checks=checks)
@@ -305,37 +314,6 @@ def _check_no_partition(table: Table) -> None:
         raise QueryError("cannot change inheritance of a partition", "42809")
     if table.partitioning is not None:
         raise QueryError("cannot change inheritance of partitioned table", "42809")
-
-
-def _own_column(table: Table, column: Column) -> Column:
-    """The table's column for one of a parent. Raises: 42804, 42P21."""
-    own = build.column_named(table, column.name)
-    if own is None:
-        raise QueryError(f'child table is missing column "{column.name}"', "42804")
-    _check_alike(table, own, column)
-    if column.not_null and not own.not_null:
-        raise QueryError(f'column "{column.name}" in child table must be marked NOT NULL', "42804")
-    if column.generated is not None and own.generated is None:
-        raise QueryError(f'column "{column.name}" in child table must be a generated column', "42804")
-    if column.generated is not None and own.generated != column.generated:
-        message = f'column "{column.name}" in child table has a conflicting generation expression'
-        raise QueryError(message, "42804")
-    return own
-
-
-def _own_check(table: Table, check: Check) -> Check:
-    """The table's CHECK for one of a parent. Raises: 42804, 42P17."""
-    own = _named(table, check)
-    if own is None:
-        raise QueryError(f'child table is missing constraint "{check.name}"', "42804")
-    if own.expression != check.expression:
-        message = f'child table "{table.name}" has different definition for check constraint "{check.name}"'
-        raise QueryError(message, "42804")
-    reason = "non-inherited" if own.no_inherit else "NOT VALID" if check.validated and not own.validated else ""
-    if reason:
-        message = f'constraint "{own.name}" conflicts with {reason} constraint on child table "{table.name}"'
-        raise QueryError(message, "42P17")
-    return own
 
 
 async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:

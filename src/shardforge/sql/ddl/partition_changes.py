@@ -10,14 +10,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.backfill import verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.inheritance import own_check, own_column
 from shardforge.sql.ddl.names import find, find_table, missing
-from shardforge.sql.ddl.partitions import check_rows, join, lineage, lock_whole, read_bound
+from shardforge.sql.ddl.partition_rules import check_persistence
+from shardforge.sql.ddl.partitions import check_rows, join, lineage, lock_whole, read_bound, same_definition
 from shardforge.sql.parse import parse_expression
 
 _PASSED: Final = frozenset(
@@ -37,38 +40,6 @@ _PASSED: Final = frozenset(
     }
 )
 """Commands that are the same for a partition. Constraints come and go with `partitions.pass_on`."""
-_OWN_COLUMNS: Final = {"AT_DropColumn": "drop inherited", "AT_AlterColumnType": "alter inherited"}
-
-
-def check_inherited(ddl: Ddl, table: Table, node: Node) -> None:
-    """Raise for a command on a column that a partition has from its table, or that partitions have from this one."""
-    keys = [] if table.partitioning is None else [part.column_id for part in table.partitioning.columns]
-    for item in node["cmds"]:
-        command = item["AlterTableCmd"]
-        subtype = command["subtype"]
-        if table.bound is not None and subtype == "AT_AddColumn":
-            raise QueryError("cannot add column to a partition", "42809")
-        if subtype in _OWN_COLUMNS and (column := build.column_named(table, command["name"])) is not None:
-            if table.bound is not None:
-                raise QueryError(f'cannot {_OWN_COLUMNS[subtype]} column "{column.name}"', "42P16")
-            if column.id in keys:
-                word = _OWN_COLUMNS[subtype].split()[0]
-                raise QueryError(
-                    f'cannot {word} column "{column.name}" because it is part of the partition key of relation'
-                    f' "{table.name}"',
-                    "42P16",
-                )
-        if table.bound is not None and subtype == "AT_DropConstraint":
-            _check_constraint(ddl, table, command["name"])
-
-
-def _check_constraint(ddl: Ddl, table: Table, name: str) -> None:
-    parent = None if table.bound is None else ddl.catalog.table_by_id(table.bound.parent)
-    came = {key.name for key in table.foreign_keys if key.parent} | {i.name for i in table.indexes if i.parent}
-    if parent is not None:
-        came |= {check.name for check in parent.checks} & {check.name for check in table.checks}
-    if name in came:
-        raise QueryError(f'cannot drop inherited constraint "{name}" of relation "{table.name}"', "42P16")
 
 
 def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[Node]:
@@ -107,9 +78,15 @@ def as_stored(table: Table, node: Node) -> Node:
 async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     """ATTACH PARTITION: the rows of a table that has the same columns. Raises: 42804, 23514, 42P17."""
     node = command["def"]["PartitionCmd"]
+    _require_partitioned(table)
     found = find_table(ddl, node["name"])
     assert found is not None, "a missing table is an error here"
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
+    bound = await read_bound(ddl, table, found.name, node["bound"])
     partition = await lock_whole(ddl, found)
+    if partition.query is not None:
+        raise QueryError(f'"{partition.name}" is not a table', "42809")
     if partition.bound is not None:
         raise QueryError(f'"{partition.name}" is already a partition', "42809")
     family = partition.inheritance
@@ -117,10 +94,12 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f"cannot attach inheritance {'child' if family.parents else 'parent'} as partition", "42809")
     if partition.id in lineage(ddl, table):
         raise QueryError("circular inheritance not allowed", "42P07")
-    if bool(partition.temporary_session) != bool(table.temporary_session):
-        raise QueryError("cannot attach a temporary relation as partition of permanent relation", "42809")
+    check_persistence(table, temporary=bool(partition.temporary_session), verb="attach")
     _check_columns(table, partition)
-    bound = await read_bound(ddl, table, partition.name, node["bound"])
+    for key in table.foreign_keys:
+        if key.target == partition.id:
+            message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
+            raise QueryError(f'{message} "{key.name}"', "0A000")
     await join(ddl, table, partition, bound, empty=False)
     now = ddl.catalog.table_by_id(table.id)
     assert now is not None, "the table is locked"
@@ -129,32 +108,25 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     return now
 
 
+def _require_partitioned(table: Table) -> None:
+    if table.partitioning is None:
+        raise QueryError(f'table "{table.name}" is not partitioned', "42P17")
+
+
 def _check_columns(table: Table, partition: Table) -> None:
-    theirs = {column.name: column for column in build.visible_columns(partition)}
+    """Raises: 42804, 42P21 or 42P17 unless a new partition has its table's columns and CHECKs, and no other columns."""
+    for own in build.visible_columns(partition):
+        if build.column_named(table, own.name) is None:
+            raise QueryError(
+                f'table "{partition.name}" contains column "{own.name}" not found in parent "{table.name}"',
+                "42804",
+                detail="The new partition may contain only the columns present in parent.",
+            )
     for column in build.visible_columns(table):
-        own = theirs.pop(column.name, None)
-        if own is None:
-            raise QueryError(f'child table is missing column "{column.name}"', "42804")
-        if (own.type_oid, own.typmod, own.domain) != (column.type_oid, column.typmod, column.domain):
-            raise QueryError(f'child table "{partition.name}" has different type for column "{column.name}"', "42804")
-        if column.not_null and not own.not_null:
-            raise QueryError(f'column "{column.name}" in child table must be marked NOT NULL', "42804")
-        if (own.generated is None) != (column.generated is None):
-            word = "must be" if own.generated is None else "must not be"
-            raise QueryError(f'column "{column.name}" in child table {word} a generated column', "42804")
-    for name in theirs:
-        raise QueryError(
-            f'table "{partition.name}" contains column "{name}" not found in parent "{table.name}"',
-            "42804",
-            detail="The new partition may contain only the columns present in parent.",
-        )
-    names = {check.name: check.expression for check in partition.checks}
+        if own_column(partition, column).generated != column.generated:
+            raise QueryError(f'column "{column.name}" in child table must not be a generated column', "42804")
     for check in table.checks:
-        if check.name not in names:
-            raise QueryError(f'child table is missing constraint "{check.name}"', "42804")
-        if names[check.name] != check.expression:
-            text = f'child table "{partition.name}" has different definition for check constraint "{check.name}"'
-            raise QueryError(text, "42804")
+        own_check(partition, check)
 
 
 async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
@@ -162,6 +134,8 @@ async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
     node = command["def"]["PartitionCmd"]
     if node.get("concurrent"):
         ddl.forbid_in_block("ALTER TABLE ... DETACH CONCURRENTLY")
+        if any(part.bound and part.bound.default for part in partitions_of(ddl.catalog, table)):
+            raise QueryError("cannot detach partitions concurrently when a default partition exists", "55000")
         partition = find(ddl, node["name"])
         await ddl.outlast(table)
         if isinstance(partition, Table):
@@ -171,11 +145,12 @@ async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
 async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     """DETACH PARTITION [CONCURRENTLY | FINALIZE]: a table of its own again, with all that it has but triggers."""
     node = command["def"]["PartitionCmd"]
+    _require_partitioned(table)
     found = find_table(ddl, node["name"])
     assert found is not None, "a missing table is an error here"
     if found.id not in table.partitions:
         raise QueryError(f'relation "{found.name}" is not a partition of relation "{table.name}"', "42P01")
-    partition = await ddl.lock_exclusively(found)
+    partition = await ddl.lock(found, ddl.strongest_lock(table))
     alone = replace(
         partition,
         bound=None,
@@ -208,19 +183,42 @@ async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
 
 
 async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
-    """ALTER INDEX ... ATTACH PARTITION. Raises: 55000 for an index of another table."""
-    node = command["def"]["PartitionCmd"]["name"]
-    part = find(ddl, node)
+    """ALTER INDEX ... ATTACH PARTITION. Raises: 55000 for an index that cannot be a part, 42P17 for another kind."""
+    node = command["def"]["PartitionCmd"]
+    if "bound" in node:
+        raise QueryError(f'"{found.name}" is not a partitioned table', "42P17")
+    if found.table.partitioning is None:
+        raise QueryError(f'index "{found.name}" is not partitioned', "42P17")
+    part = find(ddl, node["name"])
     if part is None:
-        raise missing(ddl, node)
+        raise missing(ddl, node["name"])
     if not isinstance(part, IndexRelation):
-        raise QueryError(f'"{part.name}" is not an index', "42809")
-    partition = await ddl.lock_exclusively(part.table)
-    if partition.id not in found.table.partitions:
-        raise QueryError(
-            f'cannot attach index "{part.name}" as a partition of index "{found.name}"',
-            "55000",
-            detail=f'Index "{part.name}" is not an index on any partition of table "{found.table.name}".',
-        )
+        raise QueryError(f'"{part.name}" is not an index', "42P17")
+    table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
+    partition = await ddl.lock(part.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
+    if part.index.parent == found.id:
+        return
+    _check_attachable(table, found.index, partition, part.index)
     indexes = tuple(replace(i, parent=found.id) if i.id == part.id else i for i in partition.indexes)
     await ddl.put(replace(partition, indexes=indexes, version=partition.version + 1))
+
+
+def _check_attachable(table: Table, index: Index, partition: Table, own: Index) -> None:
+    if any(other.parent == index.id for other in partition.indexes):
+        sqlstate, detail = "55000", f'Another index is already attached for partition "{partition.name}".'
+    elif own.parent:
+        sqlstate, detail = "55000", f'Index "{own.name}" is already attached to another index.'
+    elif partition.id not in table.partitions:
+        sqlstate, detail = "55000", f'Index "{own.name}" is not an index on any partition of table "{table.name}".'
+    elif not same_definition(table, index, partition, own):
+        sqlstate, detail = "42P17", "The index definitions do not match."
+    elif index.constraint and not own.constraint:
+        sqlstate = "42P17"
+        detail = (
+            f'The index "{index.name}" belongs to a constraint in table "{table.name}"'
+            f' but no constraint exists for index "{own.name}".'
+        )
+    else:
+        return
+    message = f'cannot attach index "{own.name}" as a partition of index "{index.name}"'
+    raise QueryError(message, sqlstate, detail=detail)

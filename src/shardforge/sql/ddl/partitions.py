@@ -8,7 +8,6 @@ src/backend/partitioning/partbounds.c (check_new_partition_bound).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -20,7 +19,7 @@ from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.collations import locale_of
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table, Trigger
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
     HASH,
@@ -47,13 +46,15 @@ from shardforge.sql.ddl.create_index import index_part
 from shardforge.sql.ddl.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.partition_keys import check_indexes, columns_in
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.rowwriter import stored_positions
 from shardforge.sql.plan.changes import ChangePlanner
-from shardforge.sql.stored.chosen_names import index_names
+from shardforge.sql.stored.chosen_names import index_names, object_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import format_type, output_function
+from shardforge.sql.virtual.indexes import is_valid
 
 _STRATEGIES: Final = {
     "PARTITION_STRATEGY_LIST": LIST,
@@ -69,16 +70,15 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
     elements = [item["PartitionElem"] for item in node["partParams"]]
     if strategy == LIST and len(elements) > 1:
         raise QueryError('cannot use "list" partition strategy with more than one column', "42P17")
-    columns = []
+    columns: list[PartitionColumn] = []
     for element in elements:
         name = element.get("name")
-        if name is not None:
-            column = build.column_named(table, name)
-            if column is None:
-                raise QueryError(f'column "{name}" named in partition key does not exist', "42703")
-            if column.generated is not None:
-                detail = f'Column "{name}" is a generated column.'
-                raise QueryError("cannot use generated column in partition key", "42P17", detail=detail)
+        if name in build.SYSTEM_COLUMNS:
+            raise QueryError(f'cannot use system column "{name}" in partition key', "42P17")
+        if name is not None and build.column_named(table, name) is None:
+            raise QueryError(f'column "{name}" named in partition key does not exist', "42703")
+        if "sval" in element.get("expr", {}).get("A_Const", {}):
+            raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
         part = index_part(ddl, table, element, "btree")
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
@@ -89,35 +89,18 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
         columns.append(
             PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
         )
+        _check_computed_from(table, columns_in(ddl, table, columns[-1]))
     return Partitioning(strategy, tuple(columns))
 
 
-def check_unique(table: Table, indexes: Sequence[Index]) -> None:
-    """0A000 for a unique index that cannot tell whether another partition has the same key."""
-    assert table.partitioning is not None, "asked of partitioned tables"
-    for index in indexes:
-        if index.exclusion:
-            raise unsupported("an exclusion constraint on a partitioned table")
-        if not index.admits_once and not index.declared_primary:
-            continue
-        if any(part.expression is not None for part in table.partitioning.columns):
-            word = "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
-            raise QueryError(
-                f"unsupported {word} constraint with partition key definition",
-                "0A000",
-                detail=f"{word} constraints cannot be used when partition keys include expressions.",
-            )
-        held = {part.column_id for part in index.columns}
-        for part in table.partitioning.columns:
-            if part.column_id not in held:
-                word = "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
-                column = next(column for column in table.columns if column.id == part.column_id)
-                raise QueryError(
-                    "unique constraint on partitioned table must include all partitioning columns",
-                    "0A000",
-                    detail=f'{word} constraint on table "{table.name}" lacks column "{column.name}"'
-                    " which is part of the partition key.",
-                )
+def _check_computed_from(table: Table, used: set[int]) -> None:
+    """Raises: 42P17 for a part of a key that needs no column, or one that is computed after the row is routed."""
+    if not used:
+        raise QueryError("cannot use constant expression as partition key", "42P17")
+    for column in table.columns:
+        if column.id in used and column.generated is not None:
+            detail = f'Column "{column.name}" is a generated column.'
+            raise QueryError("cannot use generated column in partition key", "42P17", detail=detail)
 
 
 # ---- bounds --------------------------------------------------------------------------------------
@@ -181,8 +164,12 @@ def _hash_bound(parent: Table, node: Node) -> PartitionBound:
 
 
 async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
-    lower, lower_text = await _edge(ddl, parent, node["lowerdatums"], "FROM")
-    upper, upper_text = await _edge(ddl, parent, node["upperdatums"], "TO")
+    assert parent.partitioning is not None, "checked by the caller"
+    for word, datums in (("FROM", node["lowerdatums"]), ("TO", node["upperdatums"])):
+        if len(datums) != len(parent.partitioning.columns):
+            raise QueryError(f"{word} must specify exactly one value per partitioning column", "42P16")
+    lower, lower_text = await _edge(ddl, parent, node["lowerdatums"])
+    upper, upper_text = await _edge(ddl, parent, node["upperdatums"])
     if lower >= upper:
         raise QueryError(
             f'empty range bound specified for partition "{name}"',
@@ -193,12 +180,10 @@ async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partit
     return PartitionBound(parent.id, text, lower=lower, upper=upper)
 
 
-async def _edge(ddl: Ddl, parent: Table, datums: list[Node], word: str) -> tuple[bytes, str]:
+async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str]:
     """(key bytes, text) of one end of a range."""
     assert parent.partitioning is not None, "checked by the caller"
     columns = parent.partitioning.columns
-    if len(datums) != len(columns):
-        raise QueryError(f"{word} must specify exactly one value per partitioning column", "42P16")
     key, texts, ended = b"", [], ""
     for column, datum in zip(columns, datums, strict=True):
         special = _special(datum)
@@ -211,7 +196,7 @@ async def _edge(ddl: Ddl, parent: Table, datums: list[Node], word: str) -> tuple
             continue
         value = await _value(ddl, parent, column, datum)
         if value is None:
-            raise QueryError("cannot specify NULL in range bound", "42P16")
+            raise QueryError("cannot specify NULL in range bound", "42P17")
         key += key_encoder([(column.type_oid, False, False)])([value])
         texts.append(_shown(value, column.type_oid))
     return key, f"({', '.join(texts)})"
@@ -280,7 +265,7 @@ def inherited(parent: Table, into: Definition) -> None:
     """The columns, checks and keys of a partition that is made for its table."""
     for column in build.visible_columns(parent):
         into.columns.append(ColumnDefinition.inherited(column))
-    into.checks += [CheckDefinition(check.name, None, text=check.expression) for check in parent.checks]
+    into.checks += [CheckDefinition(check.name, None, text=check.expression, inherited=True) for check in parent.checks]
     into.keys += [_key_definition(parent, index) for index in parent.indexes if index.constraint]
 
 
@@ -325,10 +310,11 @@ async def pass_on(ddl: Ddl, before: Table) -> None:
     table = ddl.catalog.table_by_id(before.id)
     if table is None or table.partitioning is None:
         return
-    check_unique(table, [index for index in table.indexes if index.name])
+    check_indexes(table)
+    mode = ddl.strongest_lock(table)
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table):
-            await _conform(ddl, table, await ddl.lock_exclusively(partition), before, empty=False)
+            await _conform(ddl, table, await ddl.lock(partition, mode), before, empty=False)
 
 
 async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
@@ -345,7 +331,7 @@ async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | Non
     known = set() if before is None else {*_parts(before), *(index.id for index in before.indexes)}
     for check in table.checks:
         if check.oid not in known:
-            partition = await _with_check(ddl, partition, check)
+            partition = await _with_check(ddl, partition, check, joins=before is None)
     for index in table.indexes:
         if index.name and index.id not in known:
             partition = await _with_index(ddl, table, partition, index, empty=empty)
@@ -375,8 +361,11 @@ async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
     return partition if own is None else await drop_key(ddl, partition, own)
 
 
-async def _with_check(ddl: Ddl, partition: Table, check: Check) -> Table:
-    if any(own.name == check.name for own in partition.checks):
+async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
+    """The partition with a CHECK of its table. `joins`: it is new there, and its CHECKs have been compared."""
+    if check.name in build.constraint_names(partition):
+        if not joins:
+            build.merge_check(ddl, partition, check)
         return partition
     made = replace(check, oid=await ddl.new_oid())
     if check.validated:
@@ -386,54 +375,67 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check) -> Table:
 
 async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool) -> Table:
     """The partition with its part of an index: one that it has already, or a new one."""
-    ids = attnums_in(table, partition)
-    columns = tuple(replace(part, column_id=ids.get(part.column_id, 0)) for part in index.columns)
-    own = next((known for known in partition.indexes if not known.parent and _alike(known, index, columns)), None)
+    own = _matching_index(ddl, table, partition, index)
     if own is None and index.constraint:
         partition = await add_key(ddl, partition, _key_definition(table, index))
-        own = next(known for known in partition.indexes if not known.parent and _alike(known, index, columns))
+        own = _matching_index(ddl, table, partition, index)
     if own is not None:
         indexes = tuple(replace(own, parent=index.id) if known.id == own.id else known for known in partition.indexes)
         return await _put(ddl, replace(partition, indexes=indexes))
     oid = TableId(await ddl.new_oid())
-    include = tuple(ids[attnum] for attnum in index.include)
+    columns, include = _columns_for(table, partition, index)
     name = ddl.free_name(schema_of(ddl, partition), index_names(ddl.catalog, partition, columns, include=include))
-    made = replace(
-        index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id, comment=None
-    )
+    made = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
+    made = replace(made, comment=None, replica_identity=False)
     if empty:
         return await _put(ddl, build.with_index(partition, made))
     return await build_index(ddl, build.with_index(partition, made), made)
 
 
-def _alike(own: Index, index: Index, columns: tuple[Any, ...]) -> bool:
-    """Whether an index of a partition can be a part of one of its table."""
-    facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "is_primary_key")
-    if index.constraint and not own.constraint:
-        return False
-    return own.columns == columns and all(getattr(own, fact) == getattr(index, fact) for fact in facts)
+def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[IndexColumn, ...], tuple[int, ...]]:
+    """The key and the included columns of a table's index, by the attnums of a partition."""
+    ids = attnums_in(table, partition)
+    columns = tuple(replace(part, column_id=ids.get(part.column_id, 0)) for part in index.columns)
+    return columns, tuple(ids[attnum] for attnum in index.include)
+
+
+def _matching_index(ddl: Ddl, table: Table, partition: Table, index: Index) -> Index | None:
+    """An index that the partition has already, and that can become its part of an index of its table."""
+    for own in build.public_indexes(partition):
+        usable = not own.parent and is_valid(ddl.catalog, partition, own)
+        fits = not index.constraint or (own.constraint and own.is_primary_key == index.is_primary_key)
+        if usable and fits and same_definition(table, index, partition, own):
+            return own
+    return None
+
+
+def same_definition(table: Table, index: Index, partition: Table, own: Index) -> bool:
+    """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
+
+    def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
+        return [replace(part, descending=False, nulls_first=False) for part in columns]
+
+    columns, include = _columns_for(table, partition, index)
+    facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "exclusion")
+    alike = all(getattr(own, fact) == getattr(index, fact) for fact in facts)
+    return alike and own.include == include and unordered(own.columns) == unordered(columns)
 
 
 async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: ForeignKey, *, empty: bool) -> Table:
     ids = attnums_in(table, partition)
     columns = tuple(ids[attnum] for attnum in key.columns)
-    kept = []
-    for own in partition.foreign_keys:
-        if not own.parent and (own.columns, own.target, own.target_columns) == (
-            columns,
-            key.target,
-            key.target_columns,
-        ):
-            kept.append(replace(own, parent=key.oid))
-            keys = tuple(kept[-1] if other.oid == own.oid else other for other in partition.foreign_keys)
-            return await _put(ddl, replace(partition, foreign_keys=keys))
     deleted = tuple(ids[attnum] for attnum in key.delete_columns)
-    names = build.constraint_names(partition)
-    name, number = key.name, 0
-    while name in names:
-        number += 1
-        name = f"{key.name}{number}"
-    made = replace(key, oid=await ddl.new_oid(), name=name, columns=columns, delete_columns=deleted, parent=key.oid)
+    wanted = replace(key, columns=columns, delete_columns=deleted, parent=0)
+    for own in partition.foreign_keys:
+        if own.validated and replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted:
+            keys = tuple(replace(own, parent=key.oid) if other is own else other for other in partition.foreign_keys)
+            return await _put(ddl, replace(partition, foreign_keys=keys))
+    name = key.name
+    if name in (taken := build.constraint_names(partition)):
+        names = {column.id: column.name for column in partition.columns}
+        choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
+        name = next(choice for choice in choices if choice not in taken)
+    made = replace(wanted, oid=await ddl.new_oid(), name=name, parent=key.oid)
     target = ddl.catalog.table_by_id(key.target)
     assert target is not None, "a referenced table cannot be dropped alone"
     if key.validated and not empty:

@@ -6,62 +6,72 @@ Source: PostgreSQL 15, src/backend/access/common/reloptions.c (names and message
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Sharding
 from shardforge.sql.ddl.context import Node
 
-_AUTOVACUUM: Final = frozenset(
-    "autovacuum_" + name
-    for name in (
-        "enabled",
-        "vacuum_threshold",
-        "vacuum_scale_factor",
-        "vacuum_insert_threshold",
-        "vacuum_insert_scale_factor",
-        "analyze_threshold",
-        "analyze_scale_factor",
-        "vacuum_cost_delay",
-        "vacuum_cost_limit",
-        "freeze_min_age",
-        "freeze_max_age",
-        "freeze_table_age",
-        "multixact_freeze_min_age",
-        "multixact_freeze_max_age",
-        "multixact_freeze_table_age",
-    )
-)
-_TABLE: Final = _AUTOVACUUM | {
-    "fillfactor",
-    "toast_tuple_target",
-    "parallel_workers",
-    "user_catalog_table",
-    "vacuum_index_cleanup",
-    "vacuum_truncate",
-    "log_autovacuum_min_duration",
+_INT_MAX: Final = 2**31 - 1
+_BOOLEANS: Final = ("true", "false", "on", "off", "yes", "no", "t", "f", "y", "n", "1", "0")
+
+
+class _Integer(NamedTuple):
+    lowest: int
+    highest: int = _INT_MAX
+
+
+class _Real(NamedTuple):
+    lowest: float
+    highest: float
+
+
+_Kind: TypeAlias = _Integer | _Real | tuple[str, ...] | None
+"""The values that a parameter takes: numbers, some words, or any text."""
+
+_TOAST: Final[dict[str, _Kind]] = {
+    "autovacuum_enabled": _BOOLEANS,
+    "autovacuum_vacuum_threshold": _Integer(0),
+    "autovacuum_vacuum_scale_factor": _Real(0, 100),
+    "autovacuum_vacuum_insert_threshold": _Integer(-1),
+    "autovacuum_vacuum_insert_scale_factor": _Real(0, 100),
+    "autovacuum_vacuum_cost_delay": _Real(0, 100),
+    "autovacuum_vacuum_cost_limit": _Integer(1, 10_000),
+    "autovacuum_freeze_min_age": _Integer(0, 1_000_000_000),
+    "autovacuum_freeze_max_age": _Integer(100_000, 2_000_000_000),
+    "autovacuum_freeze_table_age": _Integer(0, 2_000_000_000),
+    "autovacuum_multixact_freeze_min_age": _Integer(0, 1_000_000_000),
+    "autovacuum_multixact_freeze_max_age": _Integer(10_000, 2_000_000_000),
+    "autovacuum_multixact_freeze_table_age": _Integer(0, 2_000_000_000),
+    "log_autovacuum_min_duration": _Integer(-1),
+    "vacuum_index_cleanup": ("auto", *_BOOLEANS),
+    "vacuum_truncate": _BOOLEANS,
 }
-_INDEX: Final = frozenset(
-    {
-        "fillfactor",
-        "deduplicate_items",
-        "fastupdate",
-        "gin_pending_list_limit",
-        "buffering",
-        "pages_per_range",
-        "autosummarize",
-        "lists",
-        "m",
-        "ef_construction",
-    }
-)
-_BOUNDS: Final = {
-    "fillfactor": (10, 100),
-    "length": (1, 4096),
-    **{f"col{number}": (1, 4095) for number in range(1, 33)},
+_TABLE: Final[dict[str, _Kind]] = {
+    **_TOAST,
+    "autovacuum_analyze_threshold": _Integer(0),
+    "autovacuum_analyze_scale_factor": _Real(0, 100),
+    "fillfactor": _Integer(10, 100),
+    "toast_tuple_target": _Integer(128, 8160),
+    "parallel_workers": _Integer(0, 1024),
+    "user_catalog_table": _BOOLEANS,
+    "shard_key": None,
+    "sharding": None,
 }
-"""Those of numbers that are checked; all but the first are of extension bloom."""
-_OURS: Final = frozenset({"shard_key", "sharding"})
+_INDEX: Final[dict[str, _Kind]] = {
+    "fillfactor": _Integer(10, 100),
+    "deduplicate_items": _BOOLEANS,
+    "fastupdate": _BOOLEANS,
+    "gin_pending_list_limit": _Integer(64),
+    "buffering": ("on", "off", "auto"),
+    "pages_per_range": _Integer(1, 131_072),
+    "autosummarize": _BOOLEANS,
+    "lists": _Integer(1, 32_768),  # this and the next two are of extension vector, the rest of extension bloom
+    "m": _Integer(2, 100),
+    "ef_construction": _Integer(4, 1000),
+    "length": _Integer(1, 4096),
+    **{f"col{number}": _Integer(1, 4095) for number in range(1, 33)},
+}
 
 
 def option_text(arg: Any) -> str:
@@ -86,14 +96,15 @@ def option_text(arg: Any) -> str:
 
 def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
     """name -> value of a WITH list. Raises: 22023 unknown or out of bounds, 42601 given twice."""
-    known = _INDEX | _BOUNDS.keys() if index else _TABLE | _OURS
+    known = _INDEX if index else _TABLE
     found: dict[str, str] = {}
     for option in options:
         element = option["DefElem"]
         name, space = element["defname"], element.get("defnamespace")
         if space == "toast":
-            if name not in _TABLE:
+            if name not in _TOAST:
                 raise QueryError(f'unrecognized parameter "{name}"', "22023")
+            _check_value(name, option_text(element.get("arg")), _TOAST[name])
             continue
         if space is not None:
             raise QueryError(f'unrecognized parameter namespace "{space}"', "22023")
@@ -106,21 +117,40 @@ def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
         if name in found:
             raise QueryError(f'parameter "{name}" specified more than once', "22023")
         found[name] = option_text(element.get("arg"))
-        if name in _BOUNDS:
-            _check_number(name, found[name])
+        _check_value(name, found[name], known[name])
     return found
 
 
-def _check_number(name: str, value: str) -> None:
-    lowest, highest = _BOUNDS[name]
-    if not value.lstrip("-").isdigit():
-        raise QueryError(f'invalid value for integer option "{name}": {value}', "22023")
-    if not lowest <= int(value) <= highest:
-        raise QueryError(
-            f'value {value} out of bounds for option "{name}"',
-            "22023",
-            detail=f'Valid values are between "{lowest}" and "{highest}".',
-        )
+def _check_value(name: str, value: str, kind: _Kind) -> None:
+    if isinstance(kind, _Integer | _Real):
+        try:
+            number = float(value)
+        except ValueError:
+            word = "integer" if isinstance(kind, _Integer) else "floating point"
+            raise QueryError(f'invalid value for {word} option "{name}": {value}', "22023") from None
+        if not kind.lowest <= number <= kind.highest:
+            detail = f'Valid values are between "{kind.lowest}" and "{kind.highest}".'
+            raise QueryError(f'value {value} out of bounds for option "{name}"', "22023", detail=detail)
+    elif kind is not None and value.lower() not in kind:
+        word = "boolean" if kind is _BOOLEANS else "enum"
+        raise QueryError(f'invalid value for {word} option "{name}": {value}', "22023")
+
+
+def changed_options(options: tuple[str, ...], command: Node, *, index: bool = False) -> dict[str, str]:
+    """The kept options after SET (...) or RESET (...). Those that are set come last. Raises: 22023, 42601."""
+    items = command["def"]["List"]["items"]
+    resets = command["subtype"] == "AT_ResetRelOptions"
+    if resets and any("arg" in item["DefElem"] for item in items):
+        raise QueryError("RESET must not include values for parameters", "42601")
+    names = named_options(command)
+    left = {name: value for name, _, value in (option.partition("=") for option in options) if name not in names}
+    return left if resets else left | read_options(items, index=index)
+
+
+def named_options(command: Node) -> set[str]:
+    """The options that SET (...) or RESET (...) names, but for those of TOAST."""
+    elements = [item["DefElem"] for item in command["def"]["List"]["items"]]
+    return {element["defname"] for element in elements if "defnamespace" not in element}
 
 
 def kept(options: dict[str, str]) -> tuple[str, ...]:

@@ -38,11 +38,13 @@ from shardforge.sql.ddl.definition import (
     sort_keys_of,
 )
 from shardforge.sql.ddl.names import find, missing, schema_of, shown, split_name, strings
+from shardforge.sql.ddl.partition_keys import check_unique
 from shardforge.sql.ddl.sequence_options import apply_options, options_by_name
 from shardforge.sql.ddl.statement_rights import may_reference
 from shardforge.sql.execute.key_types import check_comparable
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
+from shardforge.sql.virtual.indexes import is_valid
 from shardforge.storedtypes import COMPOSITE_OIDS
 from shardforge.turns import breathe
 
@@ -256,10 +258,10 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
     if wanted.name is not None:
-        if wanted.name in constraint_names(table):
-            raise duplicate_constraint(wanted.name, table.name)
         if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
             raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
+        if wanted.name in constraint_names(table):
+            raise duplicate_constraint(wanted.name, table.name)
         name = wanted.name
     else:
         if wanted.primary:
@@ -291,6 +293,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
         declared_primary=wanted.primary and not placing,
         nulls_not_distinct=wanted.nulls_not_distinct,
     )
+    check_unique(table, index)
     if placing:
         return replace(table, indexes=(index, *table.indexes))
     return with_index(table, index)
@@ -336,9 +339,13 @@ def duplicate_constraint(name: str, table: str) -> QueryError:
 
 async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
     """The table with a CHECK constraint. Raises: 42710, 42804, and what binding raises."""
-    names = constraint_names(table)
-    if wanted.name is not None and wanted.name in names:
+    if wanted.name in constraint_names(table):
         raise duplicate_constraint(wanted.name, table.name)
+    return replace(table, checks=(*table.checks, await new_check(ddl, table, wanted)))
+
+
+async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
+    """The CHECK that a definition asks for. Raises: 42804, 42P16, and what binding raises."""
     if wanted.expression is not None:
         text, used = expressions.check(ddl, table, wanted.expression)
     else:
@@ -347,11 +354,28 @@ async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
     name = wanted.name
     if name is None:
         column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None
-        name = _free(object_names(table.name, column, "check"), names)
+        name = _free(object_names(table.name, column, "check"), constraint_names(table))
     if wanted.no_inherit and table.partitioning is not None:
         raise QueryError(f'cannot add NO INHERIT constraint to partitioned table "{table.name}"', "42P16")
-    check = Check(await ddl.new_oid(), name, text, wanted.validated, wanted.no_inherit)
-    return replace(table, checks=(*table.checks, check))
+    return Check(await ddl.new_oid(), name, text, wanted.validated, wanted.no_inherit)
+
+
+def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
+    """The table's CHECK that also stands for another of the same name, where one of the two is inherited.
+
+    Raises: 42710 when they differ, 42P17 when one of them would not hold for all rows and children.
+    """
+    own = next((check for check in table.checks if check.name == other.name), None)
+    if own is None or own.expression != other.expression:
+        raise duplicate_constraint(other.name, table.name)
+    reason = "non-inherited" if own.no_inherit else "inherited" if other.no_inherit else ""
+    if not reason and other.validated and not own.validated:
+        reason = "NOT VALID"
+    if reason:
+        message = f'constraint "{own.name}" conflicts with {reason} constraint on relation "{table.name}"'
+        raise QueryError(message, "42P17")
+    ddl.notice(f'merging constraint "{own.name}" with inherited definition')
+    return own
 
 
 def _free(wanted: Iterable[str], used: set[str]) -> str:
@@ -368,7 +392,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
     if target.temporary_session != table.temporary_session:
         kind = "temporary" if table.temporary_session else "permanent"
         raise QueryError(f"constraints on {kind} tables may reference only {kind} tables", "42P16")
-    target_columns = _target_columns(target, wanted)
+    target_columns = _target_columns(ddl, target, wanted)
     if len(columns) != len(target_columns):
         raise QueryError("number of referencing and referenced columns for foreign key disagree", "42830")
     names = constraint_names(table)
@@ -430,6 +454,8 @@ def _check_generated(wanted: ForeignKeyDefinition) -> None:
 
 def _referencing_column(table: Table, name: str) -> Column:
     column = column_named(table, name)
+    if name in SYSTEM_COLUMNS:
+        raise QueryError("system columns cannot be used in foreign keys", "0A000")
     if column is None:
         raise QueryError(f'column "{name}" referenced in foreign key constraint does not exist', "42703")
     return column
@@ -450,10 +476,10 @@ def _target(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras
     return extras.targets.get(found.id, found)
 
 
-def _target_columns(target: Table, wanted: ForeignKeyDefinition) -> list[Column]:
+def _target_columns(ddl: Ddl, target: Table, wanted: ForeignKeyDefinition) -> list[Column]:
     if not wanted.target_columns:
         key = primary_key(target)
-        if key is None:
+        if key is None or not is_valid(ddl.catalog, target, key):
             raise QueryError(f'there is no primary key for referenced table "{target.name}"', "42704")
         if key.deferrable:
             raise QueryError(f'cannot use a deferrable primary key for referenced table "{target.name}"', "55000")
@@ -467,7 +493,7 @@ def _target_columns(target: Table, wanted: ForeignKeyDefinition) -> list[Column]
             index.unique
             and index.predicate is None
             and plain
-            and index.state == "public"
+            and is_valid(ddl.catalog, target, index)
             and sorted(part.column_id for part in index.columns) == ids
         ):
             return columns

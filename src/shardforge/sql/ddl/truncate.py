@@ -30,6 +30,9 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         assert found is not None, "a missing table is an error here"
         if found.query is not None:
             raise QueryError(f'"{found.name}" is not a table', "42809")
+        if found.partitioning is not None and not item["RangeVar"].get("inh"):
+            hint = "Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly."
+            raise QueryError("cannot truncate only a partitioned table", "42809", hint=hint)
         tables[found.id] = await ddl.lock_exclusively(found)
         if item["RangeVar"].get("inh"):
             await _partitions(ddl, tables, found)

@@ -43,7 +43,9 @@ def pg_index(ctx: VirtualContext) -> Iterator[Record]:
 def is_valid(snapshot: CatalogSnapshot, table: Table, index: Index) -> bool:
     """Whether the index is complete: of a partitioned table, whether each partition has its part."""
     parts = [part for part in map(snapshot.table_by_id, table.partitions) if part is not None]
-    return index.state == "public" and all(any(own.parent == index.id for own in part.indexes) for part in parts)
+    return index.state == "public" and all(
+        any(own.parent == index.id and is_valid(snapshot, part, own) for own in part.indexes) for part in parts
+    )
 
 
 def _class(index: Index, part: IndexColumn) -> int:

@@ -1,0 +1,67 @@
+"""The partition key of a table: the columns that it needs, and the unique indexes that it allows.
+
+Source: PostgreSQL 15, src/backend/catalog/partition.c (has_partition_attrs), src/backend/commands/indexcmds.c.
+"""
+
+from __future__ import annotations
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.partitioning import PartitionColumn
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.stored.expressions import columns_of
+
+
+def columns_in(ddl: Ddl, table: Table, part: PartitionColumn) -> set[int]:
+    """The columns that one part of a partition key is computed from."""
+    return {part.column_id} if part.expression is None else columns_of(expressions.bind(ddl, table, part.expression))
+
+
+def is_in_key(ddl: Ddl, table: Table, column: Column) -> bool:
+    """Whether the table's partition key needs a column."""
+    parts = () if table.partitioning is None else table.partitioning.columns
+    return any(column.id in columns_in(ddl, table, part) for part in parts)
+
+
+def check_not_in_key(ddl: Ddl, table: Table, column: Column, verb: str) -> None:
+    """Raises: 42P16 when a column that is to be dropped or altered is in the partition key."""
+    if is_in_key(ddl, table, column):
+        message = f'cannot {verb} column "{column.name}" because it is part of the partition key of relation'
+        raise QueryError(f'{message} "{table.name}"', "42P16")
+
+
+def check_unique(table: Table, index: Index) -> None:
+    """Raises: 0A000 for a unique index that cannot tell whether another partition has the same key."""
+    if table.partitioning is None or not index.name or not index.admits_once:
+        return
+    word = "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
+    if any(part.expression is not None for part in table.partitioning.columns):
+        raise QueryError(
+            f"unsupported {word} constraint with partition key definition",
+            "0A000",
+            detail=f"{word} constraints cannot be used when partition keys include expressions.",
+        )
+    held = {part.column_id for part in index.columns}
+    for part in table.partitioning.columns:
+        if part.column_id not in held:
+            column = next(column for column in table.columns if column.id == part.column_id)
+            raise QueryError(
+                "unique constraint on partitioned table must include all partitioning columns",
+                "0A000",
+                detail=f'{word} constraint on table "{table.name}" lacks column "{column.name}"'
+                " which is part of the partition key.",
+            )
+
+
+def check_indexes(table: Table) -> None:
+    """Raises: 0A000 for an index of a partitioned table whose constraint would hold within each partition only."""
+    for index in table.indexes:
+        if index.exclusion and table.partitioning is not None:
+            raise no_exclusions()
+        check_unique(table, index)
+
+
+def no_exclusions() -> QueryError:
+    """The error for EXCLUDE on a partitioned table."""
+    return QueryError("exclusion constraints are not supported on partitioned tables", "0A000")
