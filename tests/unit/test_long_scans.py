@@ -121,6 +121,27 @@ def test_a_file_whose_index_has_several_parts_is_read_from_any_key(tmp_path: Pat
         assert together(list(table.pairs(pairs[first][0], pairs[behind][0]))) == pairs[first:behind]
 
 
+def test_keys_of_any_length_are_read_by_the_quick_reader(tmp_path: Path) -> None:
+    for length in range(490, 505):  # with RocksDB's eight bytes, up to the longest that it takes
+        pairs = [*((b"k%05d" % number, b"v") for number in range(20)), (b"x" * length, b"v")]
+        writer = TableWriter(tmp_path / "file")
+        writer.add(*zip(*pairs, strict=True))
+        writer.finish()
+        assert together(list(tables.Table(tmp_path / "file").pairs(b"", b"z"))) == pairs
+
+
+def test_rocksdb_goes_on_where_the_quick_reader_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = RocksEngine(tmp_path / "data", MEMORY)
+    written(engine, random.Random(1), tmp_path)
+    engine.checkpoint(tmp_path / "copy")
+    monkeypatch.setattr(tables, "_BLOCKS_AT_ONCE", 1)
+    works = iter([tables.pairs_in] * 2)
+    monkeypatch.setattr(tables, "pairs_in", lambda blocks: next(works, lambda _: [][0])(blocks))
+    assert together(read(tmp_path / "copy", b"", b"z")) == list(engine.scan(b"", b"z"))
+    assert next(works, None) is None
+    engine.close()
+
+
 @pytest.mark.parametrize("size", [10, 20 << 20])
 def test_large_values_are_whole(tmp_path: Path, size: int) -> None:
     engine = RocksEngine(tmp_path / "data", MEMORY)

@@ -7,6 +7,7 @@ is asked, which knows what is newer.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
@@ -19,19 +20,27 @@ from shardforge.storage.pairs import Pairs, UnusualError, pairs_of
 from shardforge.storage.rowblocks import joined_rows
 from shardforge.storage.tables import Table
 
+log = logging.getLogger("shardforge.storage")
+
 
 def pairs_between(copy: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
     """The pairs of the span in key order; so many at a time where the engine is asked."""
-    at = start
-    try:
-        for found, last in _of_files(copy.files, start, end):
-            if found is None:
-                yield from _asked(copy.engine, at, last + b"\x00", size)
-            else:
-                yield found
-            at = last + b"\x00"
-    except UnusualError:
-        yield from _asked(copy.engine, at, end, size)
+    at, read = start, _of_files(copy.files, start, end)
+    while True:
+        try:
+            found, last = next(read)
+        except StopIteration:
+            return
+        except Exception as error:  # noqa: BLE001 - RocksDB reads its files in any case, and says if they are damaged
+            if not isinstance(error, UnusualError):
+                log.warning("the quick reader of data files failed, and RocksDB reads them instead: %r", error)
+            break
+        if found is None:
+            yield from _asked(copy.engine, at, last + b"\x00", size)
+        else:
+            yield found
+        at = last + b"\x00"
+    yield from _asked(copy.engine, at, end, size)
 
 
 def _asked(engine: Engine, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:

@@ -17,6 +17,8 @@ from shardforge.storage.engine import Pair
 from shardforge.storage.rowblocks import Mask, Rows, binary, of_matrix, rows_of
 
 _KEY_BYTES_MAX: Final = 512
+_PADDING: Final = _KEY_BYTES_MAX + 8
+"""Zeros behind the last block. They are read as a pair too: a head, and then as many bytes as the longest key has."""
 _TRAILER: Final = 8
 """Behind each key in a block: the kind of the entry, and its number."""
 _PUT: Final = 1
@@ -66,7 +68,7 @@ def pairs_of(pairs: Sequence[Pair]) -> Pairs:
 
 def pairs_in(blocks: Sequence[bytes]) -> Pairs:
     """The pairs of neighbouring blocks. Raises: UnusualError."""
-    data = np.frombuffer(b"".join([*blocks, bytes(_KEY_BYTES_MAX)]), np.uint8)
+    data = np.frombuffer(b"".join([*blocks, bytes(_PADDING)]), np.uint8)
     ends = np.cumsum(np.fromiter(map(len, blocks), np.int64, len(blocks)))
     starts, limits = _stretches(data, ends)
     nowhere = int(ends[-1])  # nothing but zeros: a pair without bytes
