@@ -9,7 +9,6 @@ Invariant: a call that was accepted runs to its end, also when whoever awaited i
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -17,6 +16,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from shardforge.adapters.datasync import LoopDatasync
+from shardforge.storage.files import FULL_SYNC, sync_data
 
 T = TypeVar("T")
 
@@ -53,9 +53,10 @@ class ThreadBlocking:
         """Return when what was written to a file is on disk; raises OSError."""
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            self._loop, self._loop_datasync = loop, LoopDatasync.of(loop)
+            # Where F_FULLFSYNC fails, libuv goes on with a weaker sync and hides the error.
+            self._loop, self._loop_datasync = loop, LoopDatasync.of(loop) if FULL_SYNC is None else None
         if self._loop_datasync is None:
-            await self.run(partial(os.fdatasync, descriptor))
+            await self.run(partial(sync_data, descriptor))
         else:
             await self._loop_datasync.begin(descriptor)
 

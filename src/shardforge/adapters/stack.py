@@ -24,7 +24,8 @@ def allow_deep_statements() -> int:
         return sys.getrecursionlimit()
     soft, hard = resource.getrlimit(resource.RLIMIT_STACK)
     wanted = STACK_BYTES if hard == resource.RLIM_INFINITY else min(STACK_BYTES, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
+    # Elsewhere the size of the stack is fixed when the program starts, and macOS may refuse the call.
+    if sys.platform == "linux" and soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_STACK, (wanted, hard))
         soft = wanted
     stack = STACK_BYTES if soft == resource.RLIM_INFINITY else soft

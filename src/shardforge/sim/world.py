@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import random
 import zlib
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from shardforge.ids import NodeId
+from shardforge.storage.files import sync_data
 
 if TYPE_CHECKING:
     from shardforge.sim.cables import Port
@@ -148,4 +148,4 @@ class SimBlocking:
 
     async def datasync(self, descriptor: int) -> None:
         """The same of an fdatasync. Simulated logs are in memory and ask for none."""
-        await self.run(partial(os.fdatasync, descriptor))
+        await self.run(partial(sync_data, descriptor))

@@ -11,8 +11,10 @@ from typing import Final
 
 from shardforge.errors import StorageError
 
-UNREADABLE: Final = frozenset((errno.EIO, errno.ENOENT, errno.EUCLEAN, errno.EBADMSG))
-"""What reading a file fails with when the disk or the file system has lost it."""
+UNREADABLE: Final = frozenset(
+    number for number, name in errno.errorcode.items() if name in ("EIO", "ENOENT", "EUCLEAN", "EBADMSG")
+)
+"""The errors of a read when the disk or the file system has lost the file. Only Linux has EUCLEAN."""
 
 
 class DamageError(StorageError):

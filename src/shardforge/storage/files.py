@@ -8,12 +8,17 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import threading
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from shardforge.errors import StorageError
+
+FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""On macOS, fsync leaves the bytes in the drive's cache. This command of fcntl empties the cache too."""
+_ZEROS: Final = 1 << 20
 
 
 class NoSpaceError(StorageError):
@@ -86,7 +91,12 @@ class OsFiles:
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
         """Allocate room and make the file that long, with zeros; syncs are cheaper within it."""
-        os.posix_fallocate(descriptor, offset, size)
+        if hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(descriptor, offset, size)
+            return
+        end = offset + size
+        for start in range(os.fstat(descriptor).st_size, end, _ZEROS):  # a hole would take no room
+            self.write(descriptor, bytes(min(_ZEROS, end - start)), start)
 
     def truncate(self, descriptor: int, size: int) -> None:
         """Make the file that long."""
@@ -94,7 +104,7 @@ class OsFiles:
 
     def sync(self, descriptor: int) -> None:
         """Return once the file's bytes and size are on disk."""
-        os.fdatasync(descriptor)
+        sync_data(descriptor)
 
     def close(self, descriptor: int) -> None:
         """Release a descriptor."""
@@ -126,9 +136,30 @@ class OsFiles:
         """Return once the names in the folder are on disk."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_whole(descriptor)
         finally:
             os.close(descriptor)
+
+
+def sync_whole(descriptor: int) -> None:
+    """Return once a file or folder is on disk, with all that the file system notes about it."""
+    if FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, FULL_SYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # some network file systems lack it
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Return once a file's bytes and size are on disk."""
+    if FULL_SYNC is None and hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        sync_whole(descriptor)
 
 
 def write_whole(files: Files, path: Path, data: bytes) -> None:

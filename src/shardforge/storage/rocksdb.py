@@ -35,7 +35,7 @@ from shardforge.storage import rocksdb_waits
 from shardforge.storage.checks import Check, reading
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineClosedError, Pair, Write
-from shardforge.storage.files import NoSpaceError
+from shardforge.storage.files import FULL_SYNC, NoSpaceError, OsFiles
 from shardforge.storage.large_values import (
     AHEAD,
     AHEAD_END,
@@ -466,6 +466,8 @@ class RocksEngine:
         cleared, database = self._cleared, self._database
         try:
             database.flush(wait=True)
+            if FULL_SYNC is not None:  # RocksDB's own syncs may end in the drive's cache
+                OsFiles().sync_folder(self.path)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error
         self._flushed = max(self._flushed, cleared)

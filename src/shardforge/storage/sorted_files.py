@@ -6,7 +6,6 @@ alone, so that simulated runs repeat to the byte. Each engine takes both, becaus
 
 from __future__ import annotations
 
-import os
 import struct
 import tempfile
 from collections import deque
@@ -19,6 +18,7 @@ import rocksdict
 
 from shardforge.storage import rocksdb_waits
 from shardforge.storage.engine import Pair
+from shardforge.storage.files import sync_whole
 
 _PLAIN: Final = b"shardforge pairs"
 """What a file of plain pairs begins with."""
@@ -83,7 +83,7 @@ def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes])
     try:
         _write_table(path, pieces)
         with path.open("rb") as file:
-            os.fsync(file.fileno())  # RocksDB would, with the interpreter held
+            sync_whole(file.fileno())  # RocksDB would, with the interpreter held
         rocksdb_waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)

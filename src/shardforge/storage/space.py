@@ -15,6 +15,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from shardforge.storage.files import OsFiles
+
 RESERVE_BYTES_MAX: Final = 64 << 20
 RESERVE_SHARE: Final = 40
 """The reserve is a 40th of the disk at most."""
@@ -91,7 +93,7 @@ class Disk:
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             with contextlib.suppress(OSError):  # the next look tries again
-                os.posix_fallocate(descriptor, 0, size)
+                OsFiles().reserve(descriptor, 0, size)
         finally:
             os.close(descriptor)
 
