@@ -224,6 +224,8 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
     uses = scope.shared.env.names
     if uses is not None and (found.row.oid >= FIRST_USER_OID or extension_of(found.row.oid)):
         uses.functions[id(node)] = (node, found.row.oid)
+    if scope.shared.env.meanings is not None:
+        scope.shared.env.meanings.functions[id(node)] = found
     kind = found.row.prokind
     if kind == "p":
         raise scope.shared.error(

@@ -165,9 +165,19 @@ def coerce_type(
     location: int | None = None,
 ) -> Expression:
     """`expression` as `target`; the conversion is known to exist. The modifier is not enforced here."""
-    source = expression.type
-    if source == target or target in _SAME_AS_GIVEN:
+    if expression.type == target or target in _SAME_AS_GIVEN:
         return expression
+    made = _coerced(scope, expression, target, typmod, context, location)
+    meanings = scope.shared.env.meanings
+    if meanings is not None:
+        meanings.conversions.setdefault(id(expression), (expression, made))
+    return made
+
+
+def _coerced(
+    scope: Scope, expression: Expression, target: int, typmod: int, context: Coercion, location: int | None
+) -> Expression:
+    source = expression.type
     if source == oids.UNKNOWN:
         return _coerce_unknown(scope, expression, target, typmod, location)
     if target in polymorphic.TYPES:

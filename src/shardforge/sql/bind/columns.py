@@ -12,6 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.calls import call_on_row
 from shardforge.sql.bind.casts import field_of, type_name
 from shardforge.sql.bind.dispatch import bind, binds, location_of
+from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.ranges import JoinItem, RangeItem, VirtualItem
 from shardforge.sql.bind.rows import fields_of
@@ -46,6 +47,9 @@ def names_of(fields: list[Node]) -> list[str]:
 def _bind_column_ref(scope: Scope, node: Node) -> Expression:
     fields = node["fields"]
     location = node.get("location", 0)
+    meanings = scope.shared.env.meanings
+    if meanings is not None and (referent := _referent(scope, names_of(fields), location)) is not None:
+        meanings.referents[id(node)] = referent
     if len(fields) == 1:
         first = fields[0]
         if "String" not in first:
@@ -64,6 +68,23 @@ def _bind_column_ref(scope: Scope, node: Node) -> Expression:
             raise missing_relation(scope, names[-2], location)
         return whole_row(scope, *found, location)
     return _qualified(scope, names, location)
+
+
+def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
+    """The FROM item and column that a dotted name means; None for a variable, and for a name that means nothing."""
+    if len(names) > 1:
+        row, name = resolve_qualifier(scope, names, location)
+        if row is None:
+            return None
+        column = next((c for c in row[1].columns if c.name == name and not c.hidden), None)
+        return Referent(row[1], row[1].item.scalar if name == "*" else column)
+    found = _visible_column(scope, names[0], location)
+    if found is not None:
+        return Referent(found[1], found[2])
+    if names[0] in SYSTEM_COLUMNS and (tables := _stored_items(scope)):
+        return Referent(tables[0][1], None)
+    row = find_relation(scope, None, names[0], location)
+    return None if row is None else Referent(row[1], row[1].item.scalar)
 
 
 def _note_name(scope: Scope, node: Node, name: str) -> None:
@@ -128,8 +149,17 @@ _NO_COLUMNS = {
 
 def find_column(scope: Scope, name: str, location: int | None) -> Expression | None:
     """The column that an unqualified name means; None when there is none. Raises 42702."""
+    found = _visible_column(scope, name, location)
+    if found is not None:
+        return scope.use(found[2], found[0], location)
+    if name in SYSTEM_COLUMNS:
+        return _system_column(scope, name, location)
+    return None
+
+
+def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scope, Visible, RangeColumn] | None:
     for level in scope.levels():
-        found: RangeColumn | None = None
+        found = None
         for visible in level.namespace:
             if not visible.unqualified or (visible.lateral_only and not level.lateral_active):
                 continue
@@ -138,21 +168,24 @@ def find_column(scope: Scope, name: str, location: int | None) -> Expression | N
                     if found is not None:
                         raise scope.shared.error(f'column reference "{name}" is ambiguous', "42702", location)
                     _check_lateral(scope, visible, location)
-                    found = column
+                    found = level, visible, column
         if found is not None:
-            return scope.use(found, level, location)
-    if name in SYSTEM_COLUMNS:
-        return _system_column(scope, name, location)
+            return found
     return None
 
 
-def _system_column(scope: Scope, name: str, location: int | None) -> Expression | None:
-    tables = [
+def _stored_items(scope: Scope) -> list[tuple[Scope, Visible]]:
+    """The items whose system columns a bare name may mean, the innermost first."""
+    return [
         (level, visible)
         for level in scope.levels()
         for visible in level.namespace
         if visible.unqualified and visible.relation and _is_stored(visible.item)
     ]
+
+
+def _system_column(scope: Scope, name: str, location: int | None) -> Expression | None:
+    tables = _stored_items(scope)
     if not tables:
         return None
     level, visible = tables[0]
@@ -355,6 +388,9 @@ def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
     uses = scope.shared.env.names
     if uses is not None:
         uses.stars[id(node)] = (node, [_written(scope, names[:-1], *column) for column in columns])
+    meanings = scope.shared.env.meanings
+    if meanings is not None:
+        meanings.stars[id(node)] = [Referent(*column) for column in columns]
     return [(column.name, scope.use(column, home, location)) for _, column in columns]
 
 

@@ -6,6 +6,7 @@ Each module of the package registers what it binds; `bind` is how they call one 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
@@ -36,7 +37,12 @@ def bind(scope: Scope, node: Node) -> Expression:
         handler = _handlers.get(name)
         if handler is None:
             raise unsupported(f"{_SHOWN.get(name, name)}", position=scope.shared.position(inner.get("location")))
-        return handler(scope, inner)
+        bound = handler(scope, inner)
+        meanings = scope.shared.env.meanings
+        if meanings is not None:
+            # The uses of a column may share one expression, but each has its own conversion.
+            bound = meanings.values[id(inner)] = replace(bound) if name == "ColumnRef" else bound
+        return bound
     raise QueryError("an expression is missing", "42601")
 
 

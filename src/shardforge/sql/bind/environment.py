@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
+from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.rights import Needs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
@@ -86,6 +87,8 @@ class BindEnvironment:
     """Whether conversions of constants stay as written, for text that people read, instead of being done now."""
     names: NameUses | None = None
     """Where the binder notes what names mean; None: nobody asks."""
+    meanings: Meanings | None = None
+    """Where the binder notes what it makes of each node; None: nobody asks."""
     grouping_keys: set[int] | None = None
     """The binder adds the constraints of the primary keys that determine columns beside GROUP BY; None: nobody asks."""
     variables: Variables | None = None

@@ -107,6 +107,14 @@ def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) 
 
 def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     """One FROM item and its namespace entries."""
+    item, visible = _bind_item(scope, node)
+    meanings = scope.shared.env.meanings
+    if meanings is not None:
+        meanings.items[id(next(iter(node.values())))] = item
+    return item, visible
+
+
+def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     for kind, inner in node.items():
         if kind == "RangeVar":
             item = bind_range_var(scope, inner)

@@ -130,7 +130,7 @@ def _describe(scope: Scope, node: Node, entry: CteEntry, outputs: tuple[OutputCo
 def _bind_change(scope: Scope, node: Node, entry: CteEntry, kind: str) -> CteEntry:
     from shardforge.sql.bind.statements import bind_change
 
-    if scope.parent is not None:
+    if scope.depth:
         raise scope.shared.error(
             "WITH clause containing a data-modifying statement must be at the top level",
             "0A000",

@@ -1,0 +1,40 @@
+"""What the binder made of each node of a parse tree, for those who print the tree with its meaning written out.
+
+Nodes and expressions are found by identity, so whoever asks keeps the parse tree alive and shares it with nobody.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from shardforge.sql.bind.ranges import RangeItem
+    from shardforge.sql.bind.resolution import FunctionCandidate
+    from shardforge.sql.bind.scope import RangeColumn, Visible
+    from shardforge.sql.bind.tree import Expression
+
+
+class Referent(NamedTuple):
+    """A FROM item that a name refers to, and its column. A whole row and a system column have no `column`."""
+
+    visible: Visible
+    column: RangeColumn | None
+
+
+@dataclass(slots=True)
+class Meanings:
+    """The binder's findings. The keys are the id() of a node without its wrapper: of `node["A_Expr"]`, not `node`."""
+
+    values: dict[int, Expression] = field(default_factory=dict)
+    """The expression of each expression node, before its place asked for another type."""
+    conversions: dict[int, tuple[Expression, Expression]] = field(default_factory=dict)
+    """By id() of an expression: itself, and what the first conversion made of it."""
+    referents: dict[int, Referent] = field(default_factory=dict)
+    """What each ColumnRef names, unless it is a variable."""
+    stars: dict[int, list[Referent]] = field(default_factory=dict)
+    """The columns that the `*` of a ColumnRef stands for."""
+    functions: dict[int, FunctionCandidate] = field(default_factory=dict)
+    """The function of each FuncCall, unless it is a cast or selects a field."""
+    items: dict[int, RangeItem] = field(default_factory=dict)
+    """The item of each node in FROM."""
