@@ -22,11 +22,11 @@ COUNTED = "SELECT reltuples FROM pg_class WHERE relname IN ('one', 'two') ORDER 
 
 
 @asynccontextmanager
-async def sessions():
+async def sessions(count=3):
     async with running_node() as node:
-        three = [session_of(node) for _ in range(3)]
-        await each_of(three[0], *SCHEMA)
-        yield three
+        made = [session_of(node) for _ in range(count)]
+        await each_of(made[0], *SCHEMA)
+        yield made
 
 
 async def each_of(session, *statements):
@@ -45,17 +45,58 @@ def warnings(session):
     return [notice.message for severity, notice in session.notices if severity == "WARNING"]
 
 
-@pytest.mark.parametrize("statement", ["DROP INDEX CONCURRENTLY own"])
-async def test_nobody_waits_behind_a_concurrent_command_before_older_transactions_have_ended(statement):
-    async with sessions() as (older, changing, newer):
-        await each_of(older, "BEGIN", "SELECT * FROM whole")
+READER, WRITER = "SELECT * FROM whole", "INSERT INTO whole VALUES (2)"
+
+
+@pytest.mark.parametrize(
+    ("statement", "use"),
+    [
+        ("CREATE UNIQUE INDEX CONCURRENTLY ON one (k)", "DELETE FROM one"),
+        ("REINDEX INDEX CONCURRENTLY own", READER),
+        ("REINDEX TABLE CONCURRENTLY whole", WRITER),
+        ("DROP INDEX CONCURRENTLY own", READER),
+        ("ALTER TABLE whole DETACH PARTITION one CONCURRENTLY", READER),
+    ],
+)
+async def test_no_writer_ever_waits_behind_a_concurrent_command(statement, use):
+    """One transaction is always open, so that every step of the command has one to wait for."""
+    async with sessions(4) as (older, changing, newer, writer):
+        await run(writer, "SET lock_timeout = 1")
+        await each_of(older, "BEGIN", use)
         change = await waiting(changing, statement)
-        await each_of(newer, "SET lock_timeout = 1", "INSERT INTO whole VALUES (2)", "BEGIN", "SELECT * FROM whole")
-        await run(older, "COMMIT")
-        await until(lambda: changing.instance.catalog.locks.blockers(changing.lock_owner) == [newer.lock_owner])
-        behind = await waiting(older, "SELECT * FROM whole")  # or a busy table would never be changed
-        await run(newer, "COMMIT")
-        await asyncio.gather(change, behind)
+        locks = changing.instance.catalog.locks
+        while not change.done():
+            await run(writer, WRITER)
+            await each_of(newer, "BEGIN", "LOCK TABLE whole IN ROW EXCLUSIVE MODE")
+            await run(older, "COMMIT")
+            older, newer = newer, older
+            await until(
+                lambda open_one=older: change.done() or open_one.lock_owner in locks.blockers(changing.lock_owner)
+            )
+        await change
+        assert await run(writer, "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == [(0,)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER TABLE whole ATTACH PARTITION three FOR VALUES IN (3)",
+        "ALTER TABLE two SET (fillfactor = 70), ALTER k SET STATISTICS 5, SET WITHOUT CLUSTER",
+        "ALTER TABLE whole VALIDATE CONSTRAINT positive",
+        "ALTER INDEX own RENAME TO renamed",
+        "ALTER INDEX whole_k SET (fillfactor = 70)",
+    ],
+)
+async def test_a_command_that_only_notes_something_runs_beside_open_writers(statement):
+    async with sessions() as (older, changing, newer):
+        await each_of(changing, "CREATE TABLE three (k int CONSTRAINT positive CHECK (k > 0))", "SET lock_timeout = 1")
+        await run(changing, "ALTER TABLE whole ADD CONSTRAINT positive CHECK (k > 0) NOT VALID")
+        await each_of(older, "BEGIN", WRITER)
+        await each_of(changing, "BEGIN", statement)
+        await each_of(newer, "SET lock_timeout = 1", WRITER)
+        await run(changing, "COMMIT")
+        await each_of(older, WRITER, "COMMIT")
+        assert await run(newer, "SELECT count(*) FROM whole") == [(6,)]
 
 
 async def test_analyze_counts_the_partitions_too():

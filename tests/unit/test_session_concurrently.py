@@ -22,6 +22,7 @@ from shardforge.txn.commit import CommitProcess
 from tests.asynchronous import given_by
 from tests.beside_writers import described, indexes_agree, nothing_is_held, stored
 from tests.inprocess import failure, run, running_node, session_of
+from tests.peers import until
 from tests.written_files import written_files
 
 ROWS = 600
@@ -230,10 +231,10 @@ async def test_writers_keep_up_what_is_not_read_yet(
     gate, reached = asyncio.Event(), asyncio.Event()
     fill = concurrently._fill_batch
 
-    async def held(*arguments: object) -> None:
+    async def held(*arguments: object) -> list[bytes]:
         reached.set()
         await gate.wait()
-        await fill(*arguments)  # type: ignore[arg-type]
+        return await fill(*arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr(concurrently, "_fill_batch", held)
     other = session_of(node)
@@ -299,3 +300,52 @@ async def test_a_snapshot_from_before_does_not_read_it(node: Node, session: Sess
     assert await run(reader, "select count(*) from items where n = 3") == expected
     await run(reader, "commit")
     assert await run(reader, "select count(*) from items where n = 3") == [(0,)]
+
+
+@given_by(play)
+async def test_a_statement_from_before_the_index_leaves_no_entry_behind(node: Node, session: Session) -> None:
+    """The DELETE is planned without the index, and waits while another transaction changes its row."""
+    holder, deleter = session_of(node), session_of(node)
+    for sql in ("begin", "select from items where id = 1 for update"):
+        await run(holder, sql)
+    deleting = asyncio.create_task(run(deleter, "delete from items where id = 1"))
+    await until(lambda: bool(deleter.lock_owner.held))
+    building = asyncio.create_task(run(session, CREATE))
+    await until(lambda: session.lock_owner.waiting_for is not None)
+    for sql in ("update items set n = 5 where id = 1", "commit"):
+        await run(holder, sql)
+    await asyncio.gather(deleting, building)
+    await indexes_agree(node, session, "items")
+
+
+@given_by(play)
+async def test_a_row_without_an_entry_does_not_take_that_of_another_row_along(
+    node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other, fill = session_of(node), concurrently._fill_batch
+
+    async def after_an_exchange(*arguments: Any) -> list[bytes]:
+        monkeypatch.setattr(concurrently, "_fill_batch", fill)
+        await run(other, "insert into items values (0, 0, 7)")
+        await run(other, "delete from items where id = 7")
+        return await fill(*arguments)
+
+    monkeypatch.setattr(concurrently, "_fill_batch", after_an_exchange)
+    await run(session, "create unique index concurrently on items (code)")
+    await indexes_agree(node, session, "items")
+
+
+@given_by(play)
+async def test_a_batch_that_meets_a_locked_row_holds_no_other_row(node: Node, session: Session) -> None:
+    holder, writer = session_of(node), session_of(node)
+    for sql in ("begin", "select from items where id = 100 for update"):
+        await run(holder, sql)
+    building = asyncio.create_task(run(session, CREATE))
+    assert node.instance is not None
+    locks = node.instance.store.locks
+    await until(lambda: not all(granted for *_, granted in locks.entries()))
+    await run(writer, "set lock_timeout = 1")
+    await run(writer, "update items set n = 1 where id < 100")
+    await run(holder, "commit")
+    await building
+    await indexes_agree(node, session, "items")

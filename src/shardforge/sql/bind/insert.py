@@ -7,6 +7,7 @@ transformOnConflictClause), parse_clause.c (transformOnConflictArbiter), rewrite
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace as replace_fields
 from typing import Any, Final, TypeAlias
 
@@ -66,7 +67,10 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     """An InsertStmt node. `scope` is a fresh level."""
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
-    target = open_target(scope, node["relation"], "INSERT")
+    # CREATE TABLE AS and REFRESH fill their table without the INSERT privilege.
+    privileged = shared.env.needs.none if node["relation"].get("computed") else nullcontext
+    with privileged():
+        target = open_target(scope, node["relation"], "INSERT")
     table, alias = target.table, target.alias
     targets, sites = _target_columns(scope, target.named, node)
     source, columns, targets = _bind_source(scope, table, node, targets, sites)
@@ -75,7 +79,8 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     for column in targets:
         check_stored(target.named, column, "insert into")
     given = {column.id for column in targets}
-    target.note(scope, given, "a")
+    with privileged():
+        target.note(scope, given, "a")
     shown = {column.id: column for column in target.named.columns}
     row = new_row(shared, table)
     if "onConflictClause" in node and "returningClause" in node:
@@ -435,7 +440,7 @@ def _arbiters(
         wanted = conjuncts(coerce_boolean(scope, bind_in(scope, item, "index_predicate"), "WHERE", location_of(item)))
     found: dict[int, Arbiter] = {}
     for index in table.indexes:
-        if index.admits_once and index.state != "write_only" and index.name:
+        if index.admits_once and index.state in ("public", "newer") and index.name:
             assumptions = _matches(scope, table, index, plain, expressions, wanted, ids)
             if assumptions is not None:
                 _refuse_deferrable(table, index)

@@ -33,6 +33,13 @@ def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
     return [partition for partition in found if partition is not None]
 
 
+def with_partitions(catalog: CatalogSnapshot, table: Table) -> Iterator[Table]:
+    """A table, and its partitions at every level."""
+    yield table
+    for partition in partitions_of(catalog, table):
+        yield from with_partitions(catalog, partition)
+
+
 def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
     """Where the rows of a partitioned table are, by the partitions' oids."""
     assert table.partitioning is not None, "asked of partitioned tables"

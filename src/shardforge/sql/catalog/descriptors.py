@@ -97,8 +97,8 @@ class Index(msgspec.Struct, frozen=True):
     primary: bool = False
     predicate: str | None = None
     state: str = "public"
-    """'public', or 'write_only' while it is being built (kept up to date, not read). Only in memory 'newer': public,
-    but its entries are newer than the snapshot that is read at, so it is kept up to date and checked, not read."""
+    """'public'; or, while it is built or dropped beside writers and not read, 'write_only' or 'delete_only' (see
+    `ddl.concurrently`). Only in memory 'newer': public, but not read, as its entries are newer than the snapshot."""
     constraint: bool = False
     """Made by PRIMARY KEY or UNIQUE rather than CREATE INDEX."""
     constraint_oid: int = 0
@@ -133,7 +133,7 @@ class Index(msgspec.Struct, frozen=True):
     def plain(self) -> bool:
         """Whether the entries of a row are made of its columns alone, and each row has its own."""
         computed = any(p.expression is not None or p.sort_keys for p in self.columns)
-        return not (computed or self.guarded or self.predicate is not None)
+        return not (computed or self.guarded or self.predicate is not None or self.state == "delete_only")
 
     @property
     def is_primary_key(self) -> bool:

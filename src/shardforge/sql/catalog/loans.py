@@ -1,8 +1,8 @@
 """Tables that sessions of other nodes may use without asking for a lock, until somebody wants a strong one.
 
 An INSERT into a table without a primary key locks no row, so its node would call the leading node for the table's lock
-alone. It asks once, and the table is *lent* to the session. Who wants a lock that conflicts with writers first recalls
-the loans. Each node then has the locks taken that its open transactions need, and asks again from then on.
+alone. It asks once, and the table is *lent* to the session. Who wants to keep writers out, or to change the
+definition, first recalls the loans. Each node then locks what its transactions need, and asks from then on.
 
 No safety rests on this: a transaction's writes bring its table locks, and are refused if a definition has changed.
 Source: PostgreSQL 15, src/backend/storage/lmgr/README ("Fast Path Locking").

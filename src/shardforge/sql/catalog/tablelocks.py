@@ -59,6 +59,8 @@ _CONFLICT_BITS: Final = [0, *(_bits(CONFLICTS[mode]) for mode in TableLockMode)]
 """By mode."""
 _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
 """The bit that covers all others."""
+_DEFINING: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
+"""The modes under which a table's definition may change."""
 
 
 def modes_of(bits: int) -> list[TableLockMode]:
@@ -148,9 +150,9 @@ class TableLocks:
         self.loans = Loans()
 
     def is_open_to_writers(self, table: int) -> bool:
-        """Whether nobody holds, or waits for, a lock that keeps writers out."""
+        """Whether nobody holds, or waits for, a lock that keeps writers out or lets the definition change."""
         state = self._tables.get(table)
-        return state is None or not (state.queue or state.granted & _CONFLICT_BITS[_M.ROW_EXCLUSIVE])
+        return state is None or not (state.queue or state.granted & _DEFINING)
 
     def holds(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether the owner already has this mode (or ACCESS EXCLUSIVE, which covers all)."""
@@ -199,7 +201,7 @@ class TableLocks:
 
         Raises: 55P03 with `nowait` or after `timeout_ms` (0: no limit); 40P01 when waiting would never end.
         """
-        if table in self.loans and mode in CONFLICTS[_M.ROW_EXCLUSIVE]:
+        if table in self.loans and 1 << mode & _DEFINING:
             await self.loans.recall(table)
         if self.try_acquire(owner, table, mode):
             return
@@ -207,13 +209,16 @@ class TableLocks:
             raise QueryError(f'could not obtain lock on relation "{name}"', "55P03")
         await self._wait(_Waiter(owner, table, mode, asyncio.get_running_loop().create_future()), timeout_ms)
 
-    async def outlast(self, owner: LockOwner, table: int, timeout_ms: int) -> None:
-        """Return when those who hold a table now have given it up. Nobody waits behind this. Raises: as `acquire`."""
+    async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
+        """Return when the present holders that conflict with `mode` have given the table up.
+
+        Nobody waits behind this. Raises: as `acquire`.
+        """
         if table in self.loans:
             await self.loans.recall(table)
-        holders = self._tables[table].holders.keys() - {owner} if table in self._tables else set()
+        holders = set(self._conflicting_holders(self._tables[table], owner, mode)) if table in self._tables else set()
         if holders:
-            waiter = _Waiter(owner, table, _M.ACCESS_EXCLUSIVE, asyncio.get_running_loop().create_future())
+            waiter = _Waiter(owner, table, mode, asyncio.get_running_loop().create_future())
             waiter.outlasts = holders
             await self._wait(waiter, timeout_ms)
 

@@ -11,8 +11,10 @@ for a change, mostly in the mode that PostgreSQL takes. Other objects are locked
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from msgspec.structs import replace
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog import codec
@@ -33,7 +35,6 @@ from shardforge.sql.catalog.object_names import WORDS, dictionaries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
-    TEMPORARY_PREFIX,
     CatalogSnapshot,
     Change,
     Descriptor,
@@ -134,6 +135,15 @@ class DdlContext(Protocol):
         """The executor's context, for expressions over rows (defaults, index expressions, checks)."""
         ...
 
+    @property
+    def restricted(self) -> bool:
+        """Whether the statement is run by code inside `as_owner`."""
+        ...
+
+    def as_owner(self, table: Table) -> AbstractContextManager[None]:
+        """Let the table's owner be the current user meanwhile, and keep the owner's code from changing the session."""
+        ...
+
     async def sessions_left(self, database: str) -> int:
         """How many other sessions use a database, and go on doing so."""
         ...
@@ -176,9 +186,8 @@ class Ddl:
 
     @property
     def search_path(self) -> tuple[str, ...]:
-        """The session's path; its temporary schema first once there is one, made in this statement or not."""
-        path = (n for n in self.ctx.search_path if not n.startswith(TEMPORARY_PREFIX))
-        return self.ctx.catalog.session_path((*self.inside, *path), self.ctx.session_id)
+        """The session's path; with its temporary schema once there is one, made in this statement or not."""
+        return self.ctx.catalog.session_path((*self.inside, *self.ctx.search_path), self.ctx.session_id)
 
     @property
     def owner(self) -> int:
@@ -265,7 +274,14 @@ class Ddl:
 
     async def outlast(self, table: Table) -> None:
         """Return when the transactions have ended that use a table now. Others go on using it meanwhile."""
-        await self.store.locks.outlast(self.ctx.lock_owner, table.id, self.transaction.lock_timeout_ms)
+        await self._outlast(table, TableLockMode.ACCESS_EXCLUSIVE)
+
+    async def outlast_writers(self, table: Table) -> None:
+        """As `outlast`, but transactions that have only read the table are not waited for."""
+        await self._outlast(table, TableLockMode.SHARE)
+
+    async def _outlast(self, table: Table, mode: TableLockMode) -> None:
+        await self.store.locks.outlast(self.ctx.lock_owner, table.id, mode, self.transaction.lock_timeout_ms)
 
     async def hold(self, found: Held, mode: TableLockMode) -> Held:
         """`lock` for schemas, routines, roles and databases. Raises: 42704 when it has gone meanwhile."""
@@ -312,6 +328,8 @@ class Ddl:
         elif isinstance(descriptor, NamedObject):
             kind, database = KIND_OF[type(descriptor)], self.database_id
         elif isinstance(descriptor, Schema):
+            if not descriptor.database_id:  # a schema of the system is stored from its first change on
+                descriptor = replace(descriptor, database_id=self.database_id)
             kind, database = "schema", descriptor.database_id
         else:
             kind, database = ("role" if isinstance(descriptor, Role) else "database"), 0

@@ -40,7 +40,9 @@ _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
 
 async def create_index(ddl: Ddl, node: Node) -> str:
     """CREATE [UNIQUE] INDEX [IF NOT EXISTS]; CONCURRENTLY is `concurrently`'s."""
-    defined = await define_index(ddl, node)
+    # PostgreSQL's is SHARE, which two may have. Here an index is part of its table's descriptor: the second one's would
+    # replace the first's.
+    defined = await define_index(ddl, node, TableLockMode.SHARE_ROW_EXCLUSIVE)
     if defined is not None:
         before = ddl.catalog.table_by_id(defined[0].id)
         await build_index(ddl, *defined)
@@ -51,8 +53,8 @@ async def create_index(ddl: Ddl, node: Node) -> str:
     return "CREATE INDEX"
 
 
-async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
-    """The table, locked against writes, with the new index, and that one; None: there is one of the name already."""
+async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table, Index] | None:
+    """The table, locked in `mode`, with the new index, and that one; None: there is one of the name already."""
     found = find(ddl, node["relation"])
     if isinstance(found, View):
         raise QueryError(
@@ -62,9 +64,10 @@ async def define_index(ddl: Ddl, node: Node) -> tuple[Table, Index] | None:
         )
     table = find_table(ddl, node["relation"])
     assert table is not None, "a missing table is an error here"
-    # PostgreSQL's is SHARE, which two may have. Here an index is part of its table's descriptor: the second one's would
-    # replace the first's.
-    table = await ddl.lock(table, TableLockMode.SHARE_ROW_EXCLUSIVE)
+    table = await ddl.lock(table, mode)
+    if node.get("accessMethod") == "rtree":
+        ddl.notice('substituting access method "gist" for obsolete method "rtree"')
+        node = {**node, "accessMethod": "gist"}
     check_method(ddl, node)
     options = read_options(node.get("options", []), index=True)
     schema = schema_of(ddl, table)

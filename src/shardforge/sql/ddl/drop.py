@@ -110,19 +110,10 @@ async def drop(ddl: Ddl, node: Node) -> str:
     if kind == "OBJECT_SCHEMA":
         await _drop_schemas(ddl, node, cascade=cascade, missing_ok=missing_ok)
         return _TAGS[kind]
-    if node.get("concurrent"):
-        ddl.forbid_in_block("DROP INDEX CONCURRENTLY")
-    found = [
-        relation
-        for item in node["objects"]
-        if (relation := _find(ddl, strings(item["List"]["items"]), kind, missing_ok=missing_ok))
-    ]
     if kind == "OBJECT_INDEX":
-        indexes = [item for item in found if isinstance(item, IndexRelation)]
-        for index in indexes if node.get("concurrent") else ():
-            await ddl.outlast(index.table)
-        await drop_indexes(ddl, indexes, cascade=cascade)
+        await drop_indexes(ddl, dropped_indexes(ddl, node), cascade=cascade)
         return _TAGS[kind]
+    found = _relations(ddl, node)
     plan = DropPlan()
     for relation in found:
         assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
@@ -133,6 +124,23 @@ async def drop(ddl: Ddl, node: Node) -> str:
     what = names[0] if len(names) == 1 else "desired object(s)"
     await carry_out(ddl, plan, what, cascade=cascade)
     return _TAGS[kind]
+
+
+def _relations(ddl: Ddl, node: Node) -> list[Relation]:
+    """The relations that a DROP names, and that are there."""
+    names = [strings(item["List"]["items"]) for item in node["objects"]]
+    found = [_find(ddl, name, node["removeType"], missing_ok=bool(node.get("missing_ok"))) for name in names]
+    return [relation for relation in found if relation is not None]
+
+
+def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
+    """The indexes that DROP INDEX names. Raises: 42704, 42809, and 42501 before any table is locked."""
+    found = [index for index in _relations(ddl, node) if isinstance(index, IndexRelation)]
+    access = ddl.ctx.access
+    for index in found:
+        if access is not None and not access.owns(index.table):
+            raise QueryError(f"must be owner of index {index.name}", "42501")
+    return found
 
 
 def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relation | None:
@@ -226,6 +234,9 @@ async def _drop_routines(ddl: Ddl, node: Node, kind: str, *, cascade: bool, miss
         routine = None
         with skipping(ddl, node):
             routine = find_routine(ddl, item["ObjectWithArgs"], kind, missing_ok=missing_ok)
+        if routine is not None and routine.kind == "a" and kind == "OBJECT_FUNCTION":
+            hint = "Use DROP AGGREGATE to drop aggregate functions."
+            raise QueryError(f'"{routine.name}" is an aggregate function', "42809", hint=hint)
         if routine is not None:
             plan.routines[routine.id] = routine
     names = [describe(ddl, routine) for routine in plan.routines.values()]

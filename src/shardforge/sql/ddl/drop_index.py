@@ -22,21 +22,7 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
         index = next((i for i in table.indexes if i.id == item.index.id), None)
         if index is None:
             raise QueryError(f'index "{item.index.name}" does not exist', "42704")
-        if index.constraint:
-            place = f"constraint {index.name} on {describe(ddl, table)}"
-            raise QueryError(
-                f"cannot drop index {index.name} because {place} requires it",
-                "2BP01",
-                hint=f"You can drop {place} instead.",
-            )
-        if index.parent:
-            above = ddl.catalog.relation_by_id(index.parent)
-            name = "" if above is None else above.name
-            raise QueryError(
-                f"cannot drop index {index.name} because index {name} requires it",
-                "2BP01",
-                hint=f"You can drop index {name} instead.",
-            )
+        check_droppable(ddl, table, index)
         await release_unique(ddl, table, index, f"index {index.name}", cascade=cascade)
         await remove_index(ddl, table, index)
         if table.partitions:
@@ -45,9 +31,22 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
             await pass_on(ddl, table)
 
 
+def check_droppable(ddl: Ddl, table: Table, index: Index) -> None:
+    """Raises: 2BP01 for an index that belongs to a constraint, or to the index of a partitioned table."""
+    above = ddl.catalog.relation_by_id(index.parent) if index.parent else None
+    if above is not None:
+        owner = f"index {above.name}"
+    elif index.constraint:
+        owner = f"constraint {index.name} on {describe(ddl, table)}"
+    else:
+        return
+    message = f"cannot drop index {index.name} because {owner} requires it"
+    raise QueryError(message, "2BP01", hint=f"You can drop {owner} instead.")
+
+
 async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
     """Drop the foreign keys that only this unique index makes possible; 2BP01 under RESTRICT."""
-    if not index.unique or index.predicate is not None:
+    if not index.unique or index.predicate is not None or index.state != "public":
         return
     columns = tuple(part.column_id for part in index.columns)
     twins = [
@@ -55,6 +54,7 @@ async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cas
         for other in table.indexes
         if other.id != index.id
         and other.unique
+        and other.state == "public"
         and other.predicate is None
         and sorted(part.column_id for part in other.columns) == sorted(columns)
     ]

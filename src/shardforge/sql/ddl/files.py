@@ -18,7 +18,6 @@ from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.bulk import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.storage.estimation import cuts_of_span, rows_of_span
@@ -222,12 +221,7 @@ async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
 
     Who looked for a key before its entry was there may not have committed yet, and so is waited for.
     """
-    locks, owner = ddl.store.locks, ddl.ctx.lock_owner
-    before = dict(owner.held)
-    await locks.acquire(
-        owner, table.id, TableLockMode.SHARE, timeout_ms=ddl.transaction.lock_timeout_ms, name=table.name
-    )
-    locks.release_since(owner, before)
+    await ddl.outlast_writers(table)
     reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
     try:
         rows, entries = [

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind.families import children_of
-from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bind.partitions import partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -65,7 +65,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             name = column["String"]["sval"]
             if column_named(table, name) is None:
                 raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
-        tables += _with_partitions(ddl, table)
+        tables += with_partitions(ddl.catalog, table)
     if not node.get("rels"):
         tables = list(ddl.catalog.tables())
     for table in maintainable(ddl, tables, word):
@@ -74,10 +74,6 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             if locked is not None:
                 await _analyze(ddl, locked)
     return word
-
-
-def _with_partitions(ddl: Ddl, table: Table) -> list[Table]:
-    return [table, *[below for part in partitions_of(ddl.catalog, table) for below in _with_partitions(ddl, part)]]
 
 
 async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool) -> Table | None:

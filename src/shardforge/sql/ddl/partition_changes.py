@@ -130,10 +130,9 @@ def _check_columns(table: Table, partition: Table) -> None:
 
 
 async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
-    """With CONCURRENTLY, wait for older transactions before anything is locked. Raises: 25001."""
+    """With CONCURRENTLY, wait for older transactions before anything is locked. Raises: 55000."""
     node = command["def"]["PartitionCmd"]
     if node.get("concurrent"):
-        ddl.forbid_in_block("ALTER TABLE ... DETACH CONCURRENTLY")
         if any(part.bound and part.bound.default for part in partitions_of(ddl.catalog, table)):
             raise QueryError("cannot detach partitions concurrently when a default partition exists", "55000")
         partition = find(ddl, node["name"])

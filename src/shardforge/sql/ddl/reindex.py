@@ -2,29 +2,31 @@
 
 Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, or one
 that is suspected to be wrong. The rows themselves are the primary key's index; they have nothing to be made from.
-With CONCURRENTLY a second index is built beside the old one, which then takes its entries over.
+With CONCURRENTLY a twin is built beside the old index. The two then exchange their entries, and the twin is dropped.
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import count
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import TableId
-from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bind.partitions import partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import build_index, entries_of
+from shardforge.sql.ddl.concurrently import IndexId, locked
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
+from shardforge.sql.ddl.table_builder import replace_index, with_index
 from shardforge.sql.functions.collators import LOOSE, index_keys
+from shardforge.sql.stored.chosen_names import object_names
 
 _WORDS: Final = {
     "REINDEX_OBJECT_INDEX": "REINDEX INDEX",
@@ -37,17 +39,10 @@ _ONE_RELATION: Final = ("REINDEX_OBJECT_INDEX", "REINDEX_OBJECT_TABLE")
 _OPTIONS: Final = ("concurrently", "verbose", "tablespace")
 
 
-class Rebuild(NamedTuple):
-    """One index to be written anew."""
-
-    table_id: TableId
-    index_id: TableId
-
-
 class Plan(NamedTuple):
     """What a REINDEX has to do."""
 
-    rebuilds: list[Rebuild]
+    rebuilds: list[IndexId]
     apart: str
     """Why each index needs a transaction of its own: the statement that says so; empty: it does not."""
     concurrently: bool
@@ -59,6 +54,8 @@ def plan(ddl: Ddl, node: Node) -> Plan:
     options = _options(node)
     concurrently = "concurrently" in options
     kind = node["kind"]
+    if concurrently and kind == "REINDEX_OBJECT_SYSTEM":
+        raise _of_catalogs()
     if kind in _ONE_RELATION:
         found = find(ddl, node["relation"])
         if found is None:
@@ -71,14 +68,21 @@ def plan(ddl: Ddl, node: Node) -> Plan:
         else:
             if not isinstance(found, (Table, VirtualTable)):
                 raise QueryError(f'"{found.name}" is not a table or materialized view', "42809")
-            tables = [found, *partitions_of(ddl.catalog, found)] if isinstance(found, Table) else []
-            rebuilds = list(_of_tables(tables))
+            if concurrently and isinstance(found, VirtualTable):
+                raise _of_catalogs()
+            tables = list(with_partitions(ddl.catalog, found)) if isinstance(found, Table) else []
+            rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
             partitioned = len(tables) > 1
         apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind] if partitioned else ""
     else:
         apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind]
-        rebuilds = [] if kind == "REINDEX_OBJECT_SYSTEM" else list(_of_tables(_owned_tables(ddl, node)))
+        tables = [] if kind == "REINDEX_OBJECT_SYSTEM" else list(_owned_tables(ddl, node))
+        rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
     return Plan(rebuilds, apart, concurrently, "verbose" in options)
+
+
+def _of_catalogs() -> QueryError:
+    return QueryError("cannot reindex system catalogs concurrently", "0A000")
 
 
 def _options(node: Node) -> set[str]:
@@ -115,17 +119,21 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
             yield table
 
 
-def _of_tables(tables: Iterable[Table]) -> Iterator[Rebuild]:
+def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
     for table in tables:
-        if table.partitioning is None:
-            yield from (Rebuild(table.id, index.id) for index in table.indexes[1:])
+        for index in table.indexes[1:] if table.partitioning is None else ():
+            if concurrently and index.state != "public":  # else each failed attempt would double its leftovers
+                name = f"{schema_of(ddl, table).name}.{index.name}"
+                ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
+            else:
+                yield IndexId(table.id, index.id)
 
 
-def _with_parts(ddl: Ddl, table: Table, index: Index) -> Iterator[Rebuild]:
+def _with_parts(ddl: Ddl, table: Table, index: Index) -> Iterator[IndexId]:
     """An index, or those of the partitions that are its parts."""
     if table.partitioning is None:
         if not index.primary:
-            yield Rebuild(table.id, index.id)
+            yield IndexId(table.id, index.id)
         return
     for part in partitions_of(ddl.catalog, table):
         for below in part.indexes:
@@ -151,69 +159,63 @@ def _renewed(index: Index) -> tuple[IndexColumn, ...]:
     )
 
 
-async def rebuild(ddl: Ddl, one: Rebuild, *, verbose: bool = False) -> None:
+async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
     """Write the index anew, while nobody reads or writes the table. Raises: 23505."""
-    table, old = await _locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
-    if old is None:
+    found = await locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
+    if found is None:
         return
+    table, old = found
     new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=_renewed(old))
-    await _forget(ddl, table, old)
-    await build_index(ddl, _with(table, new), new)
+    entries = entries_of(table, old)
+    await ddl.mark_dropped(entries.table, entries.indexes)
+    with ddl.permitted():  # the owner of the database or schema may do it too
+        await build_index(ddl, replace_index(table, new), new)
     _tell(ddl, old, verbose=verbose)
 
 
-async def declare_twin(ddl: Ddl, one: Rebuild) -> TableId | None:
-    """Add an index like the old one, which writers keep up from this transaction's end on; None if that is gone."""
-    table, old = await _locked(ddl, one, TableLockMode.SHARE_ROW_EXCLUSIVE)
-    if old is None:
+async def declare_twin(ddl: Ddl, one: IndexId) -> IndexId | None:
+    """Add an index like the old one, in its first state; None if the old one is gone."""
+    found = await locked(ddl, one)
+    if found is None:
         return None
+    table, old = found
     oid = TableId(await ddl.new_oid())
-    names = (f"{old.name}_ccnew{number or ''}" for number in count())
     twin = replace(
         old,
         id=oid,
         number=oid,
         columns=_renewed(old),
-        name=ddl.free_name(schema_of(ddl, table), names),
-        state="write_only",
+        name=_twin_name(ddl, table, old, "ccnew"),
+        state="delete_only",
         constraint=False,
+        declared_primary=False,
         parent=0,
         comment=None,
+        replica_identity=False,
+        clustered=False,
     )
-    await ddl.put(replace(table, indexes=(*table.indexes, twin), version=table.version + 1))
-    return oid
+    with ddl.permitted():
+        await ddl.put(replace(with_index(table, twin), version=table.version + 1))
+    return IndexId(table.id, oid)
 
 
-async def take_over(ddl: Ddl, one: Rebuild, twin_id: TableId, *, verbose: bool = False) -> None:
-    """Give the old index the entries of its twin, which goes."""
-    table, old = await _locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
-    twin = next((index for index in table.indexes if index.id == twin_id), None)
-    if old is None or twin is None:
+async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
+    """Give the old index the entries of its twin. The twin keeps the old entries up while queries may read them."""
+    found, built = await locked(ddl, one), await locked(ddl, twin_id)
+    if found is None or built is None or built[1].state != "public":
         return
+    (table, old), (_, twin) = found, built
     new = replace(old, number=twin.number, state="public", columns=twin.columns)
-    await _forget(ddl, table, old)
-    left = replace(table, indexes=tuple(index for index in table.indexes if index.id != twin_id))
+    state = "write_only" if old.state == "public" else old.state
+    left = replace(twin, number=old.number, state=state, columns=old.columns, name=_twin_name(ddl, table, old, "ccold"))
     ddl.store.note_unseen([old.id])
-    await ddl.put(replace(_with(left, new), version=table.version + 1))
+    with ddl.permitted():
+        await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
     _tell(ddl, old, verbose=verbose)
 
 
-async def _locked(ddl: Ddl, one: Rebuild, mode: TableLockMode) -> tuple[Table, Index | None]:
-    """The table and its index as they are once it is locked."""
-    known = ddl.catalog.table_by_id(one.table_id)
-    if known is None:
-        raise QueryError("the table was dropped while it was reindexed", "42P01")
-    table = await ddl.lock(known, mode)
-    return table, next((index for index in table.indexes if index.id == one.index_id), None)
-
-
-def _with(table: Table, index: Index) -> Table:
-    return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
-
-
-async def _forget(ddl: Ddl, table: Table, index: Index) -> None:
-    entries = entries_of(table, index)
-    await ddl.mark_dropped(entries.table, entries.indexes)
+def _twin_name(ddl: Ddl, table: Table, index: Index, suffix: str) -> str:
+    return ddl.free_name(schema_of(ddl, table), object_names(index.name, None, suffix))
 
 
 def _tell(ddl: Ddl, index: Index, *, verbose: bool) -> None:

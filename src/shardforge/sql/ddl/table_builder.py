@@ -304,6 +304,11 @@ def with_index(table: Table, index: Index) -> Table:
     return replace(table, indexes=(*table.indexes, index))
 
 
+def replace_index(table: Table, index: Index) -> Table:
+    """The table with a changed index."""
+    return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
+
+
 def _key_column(table: Table, name: str, position: int) -> Column:
     column = column_named(table, name)
     if column is None:

@@ -102,6 +102,9 @@ class IndexWriter:
         """A row's values of the shard key, when that leads the index's keys."""
         self._primary = picker([position[part.column_id] for part in table.indexes[0].columns])
         self._predicate = None if predicate is None else compile_expression(predicate, layout)
+        self._delete_only = index.state == "delete_only"
+        self.shares_keys = index.unique and index.state == "write_only"
+        """Whether a row may have no entry yet, while another row with the same key has one."""
         self.inverted = index.inverted
         """Whether a row has an entry for each term of its values, and not one for all of them."""
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)] if self.inverted else []
@@ -135,7 +138,11 @@ class IndexWriter:
         return Entry(key, unique=False)
 
     def entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
-        """All entries of the row."""
+        """The entries that are written with the row."""
+        return () if self._delete_only else self.old_entries(row, ctx)
+
+    def old_entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
+        """The entries that a stored row may have, and that are removed with it."""
         if not self.inverted:
             entry = self.entry(row, ctx)
             return () if entry is None else (entry,)

@@ -187,9 +187,11 @@ class Target:
                 else:
                     in_place.append((key, new))
                 for index in touched:
-                    before, after = index.entries(old, run), index.entries(new, run)
+                    before, after = index.old_entries(old, run), index.entries(new, run)
                     if before == after and new_key == key:
                         continue
+                    if index.shares_keys:
+                        before = await self._own_entries(before, key, run)
                     if any(entry.unique for entry in before):
                         renamed.append(key)
                     stay = set(before).intersection(after) if new_key == key else ()
@@ -201,6 +203,11 @@ class Target:
             for key, new in rows:
                 run.put(key, self.writer.encode(new))
             await run.changed(len(rows))
+
+    async def _own_entries(self, entries: Sequence[Entry], row_key: bytes, run: Run) -> Sequence[Entry]:
+        """The entries of a row in a unique index that is being built, without those that another row holds."""
+        holders = await self.taken([entry.key for entry in entries if entry.unique], run)
+        return [entry for entry in entries if holders.get(entry.key, row_key) == row_key]
 
     async def _replace(
         self,
@@ -250,8 +257,12 @@ class Target:
             for portion in portions(changes):
                 for change in portion:
                     assert change.old is not None, "a deleted row was there"
-                    for entry in writer.entries(change.old, run):
-                        (unique if entry.unique else plain).append(entry.key)
+                    for index in writer.indexes:
+                        entries = index.old_entries(change.old, run)
+                        for entry in (
+                            await self._own_entries(entries, change.key, run) if index.shares_keys else entries
+                        ):
+                            (unique if entry.unique else plain).append(entry.key)
                 await run.changed(len(portion))
             await self.taken(unique, run)
         for portion in portions(changes):

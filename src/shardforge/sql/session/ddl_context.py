@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.session.restricted import as_owner
 from shardforge.sql.session.settings import Settings
 from shardforge.turns import ROWS
 from shardforge.txn.coordinator import Transaction
@@ -108,6 +111,15 @@ class SessionDdl:
     def execution(self) -> ExecContext:
         """What expressions over rows are evaluated with."""
         return self.session.context()
+
+    @property
+    def restricted(self) -> bool:
+        """Whether the statement is run by code inside `as_owner`."""
+        return self.session.settings.restricted
+
+    def as_owner(self, table: Table) -> AbstractContextManager[None]:
+        """A security-restricted operation on a table."""
+        return as_owner(self.session, table)
 
     async def sessions_left(self, database: str) -> int:
         """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""

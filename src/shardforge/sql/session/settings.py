@@ -57,6 +57,8 @@ class Settings:
         self.version = 0
         self._defaults_version = -1
         """Grows with every change."""
+        self.restricted = False
+        """Whether a table owner's code runs for this session's user: see `session.restricted`."""
         self.changed: set[str] = set()
         """Names changed since the connection last reported them."""
         self._refresh()

@@ -24,6 +24,7 @@ from shardforge.sql.session import (
     materialized,
     prepared_sql,
     read_only,
+    restricted,
     rules,
     set_constraints,
     shard_view,
@@ -106,6 +107,8 @@ def returns_others(prepared: Prepared) -> bool:
 def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
     """Carry out a utility statement."""
     ((name, node),) = prepared.node.items()
+    if session.settings.restricted:
+        restricted.check_statement(name, node)
     function = _TABLE.get(name)
     if function is not None:
         return function(session, node, prepared, params)
@@ -138,11 +141,8 @@ async def _ddl(session: Session, prepared: Prepared) -> Outcome:
         hint = "" if session.past is None else session.past.hint
         raise read_only.refusal(read_only.command_name(prepared.node), hint)
     forget_leftovers(session.instance)
-    index = prepared.node.get("IndexStmt")
-    if index is not None and index.get("concurrent"):
-        return Outcome(await concurrently.create_index(session, index))
-    reindexed = prepared.node.get("ReindexStmt")
-    if reindexed is not None and (tag := await concurrently.reindex_apart(session, reindexed)):
+    tag = await concurrently.run(session, prepared.node, prepared.text)
+    if tag is not None:
         return Outcome(tag)
     with session.transaction().as_of_now():
         return Outcome(await execute_ddl(prepared.node, begin_ddl(session), prepared.text))
@@ -189,7 +189,7 @@ async def _within(session: Session, node: Node, kind: str) -> Outcome:
     if not session.in_block:
         session.notice("WARNING", "25P01", "there is no transaction in progress")
         return Outcome("ROLLBACK")
-    raise TransactionError("prepared transactions are disabled", "55000")  # as by PostgreSQL's own default
+    raise unsupported("PREPARE TRANSACTION")
 
 
 async def _end(session: Session, node: Node, *, commit: bool) -> Outcome:

@@ -1,0 +1,59 @@
+"""Security-restricted operations: a table owner's code that runs in another role's session.
+
+An index build and the refresh of a materialized view call functions that the owner has chosen. They run with the
+owner's rights, and may leave nothing in the session that would run later with the rights of its user.
+Source: PostgreSQL 15, src/backend/utils/init/miscinit.c (SECURITY_RESTRICTED_OPERATION), src/backend/tcop/utility.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge.errors import QueryError
+
+if TYPE_CHECKING:
+    from shardforge.sql.catalog.descriptors import Table
+    from shardforge.sql.session.session import Session
+
+_REFUSED: Final = {
+    "ClosePortalStmt": "CLOSE",
+    "DeallocateStmt": "DEALLOCATE",
+    "DiscardStmt": "DISCARD",
+    "ListenStmt": "LISTEN",
+    "PrepareStmt": "PREPARE",
+    "UnlistenStmt": "UNLISTEN",
+}
+_WITH_HOLD: Final = 0x20
+
+
+@contextmanager
+def as_owner(session: Session, table: Table) -> Iterator[None]:
+    """Run code as the table's owner, and undo its SETs afterwards. Raises: 42501 when it has deferred a trigger."""
+    settings, deferral = session.settings, session.context().deferral
+    mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length
+    try:
+        settings.restricted = True
+        with settings.acting_as(session.catalog.role_by_id(table.owner)):
+            session.context()  # names are looked up with the owner's rights
+            yield
+    finally:
+        settings.restricted = before
+        settings.rollback_to(mark)
+        session.context()
+    if deferral.mark().length > deferred:
+        raise refusal("fire deferred trigger")
+
+
+def check_statement(name: str, node: dict[str, Any]) -> None:
+    """Raises: 42501 for a statement that changes the state of the session."""
+    if name in _REFUSED:
+        raise refusal(f"execute {_REFUSED[name]}")
+    if name == "DeclareCursorStmt" and node.get("options", 0) & _WITH_HOLD:
+        raise refusal("create a cursor WITH HOLD")
+
+
+def refusal(action: str) -> QueryError:
+    """The error for what such code must not do."""
+    return QueryError(f"cannot {action} within security-restricted operation", "42501")
