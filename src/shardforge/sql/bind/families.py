@@ -30,7 +30,7 @@ def has_children(table: Table) -> bool:
 def is_private(catalog: CatalogSnapshot, table: Table, session_path: Sequence[str]) -> bool:
     """Whether it is a temporary table of another session. Its rows are no part of its parent's for this one."""
     schema = catalog.schema_by_id(table.schema_id)
-    return schema is not None and schema.temporary_session != 0 and schema.name not in session_path[:1]
+    return schema is not None and schema.temporary_session != 0 and schema.name not in session_path
 
 
 def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int]]:

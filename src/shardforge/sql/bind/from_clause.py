@@ -51,6 +51,7 @@ from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.large_objects import PAGES, tables_of
 from shardforge.sql.catalog.relations import VirtualTable, sequence_as_table
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.types import oids
 
@@ -180,6 +181,8 @@ def lookup_relation(scope: Scope, node: Node) -> Any:
         shared.env.names.relations[id(node)] = (node, found)
     if schema is not None and not shared.silent and isinstance(found, (Table, View)):
         shared.env.needs.schema(found.schema_id)
+    elif schema in SYSTEM_SCHEMAS and not shared.silent:
+        shared.env.needs.schema(SYSTEM_SCHEMAS[schema])
     return found
 
 

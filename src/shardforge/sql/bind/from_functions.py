@@ -18,6 +18,7 @@ from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import Call, ColumnId, Expression, FunctionScan, Param
 from shardforge.sql.bind.typenames import strings, type_of_node
 from shardforge.sql.bind.walk import field_names, has_set
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
 
 
@@ -72,6 +73,9 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     for column in columns:
         assert column.id is not None
         scope.own[column.id] = column
+    uses = scope.shared.env.names
+    if uses is not None and len(bound) == 1 and isinstance(row := scope.shared.catalog.row_type(bound[0].type), Table):
+        uses.row_functions[id(node)] = (node, row)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
 

@@ -25,7 +25,7 @@ from shardforge.sql.bind.resolution import (
 )
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
-from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, real_schema_name
 
 _STORED: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_(\d+)")
 
@@ -53,8 +53,7 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
 def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     path = list(scope.shared.env.search_path)
     if len(name) > 1:
-        own = path[0] if path and path[0].startswith(TEMPORARY_PREFIX) else "pg_temp"
-        return [own if name[-2] == "pg_temp" else name[-2]]
+        return [real_schema_name(name[-2], path)]
     path = [entry for entry in path if not entry.startswith(TEMPORARY_PREFIX)]  # else they could stand in for others
     return path if "pg_catalog" in path else ["pg_catalog", *path]
 

@@ -27,6 +27,8 @@ from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Wai
 ITERATIONS: Final = 4096
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
+_CHECKED_ITERATIONS_MAX: Final = 100_000
+"""A secret of more iterations is not tried against the empty password, for nothing else runs meanwhile."""
 
 _SECRET = re.compile(r"SCRAM-SHA-256\$([1-9][0-9]{0,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)")
 
@@ -69,6 +71,14 @@ def derive(password: str, salt: bytes, iterations: int) -> Verifier:
     salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", "sha256")
     return Verifier(iterations, salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"))
+
+
+def is_empty(password: str) -> bool:
+    """Whether a password is the empty one, given as it is or as its secret."""
+    given = parse_verifier(password)
+    if given is None or given.iterations > _CHECKED_ITERATIONS_MAX:
+        return not password
+    return derive("", given.salt, given.iterations) == given
 
 
 def secret_of(password: str) -> str:

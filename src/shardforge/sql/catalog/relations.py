@@ -60,6 +60,11 @@ class Setting(NamedTuple):
 class VirtualSettings(TypeSettings, Protocol):
     """The session's settings."""
 
+    @property
+    def user(self) -> str:
+        """The role whose rights count."""
+        ...
+
     def all(self) -> Sequence[Setting]:
         """Every parameter, by name."""
         ...

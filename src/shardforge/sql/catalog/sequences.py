@@ -310,12 +310,12 @@ class SequenceFunctions:
             raise QueryError(f'currval of sequence "{sequence.name}" is not yet defined in this session', "55000")
         return value
 
-    def lastval(self) -> int:
-        """The value of the session's last nextval. Raises: 55000 before the first."""
+    def last_used(self) -> int:
+        """The sequence of the session's last nextval. Raises: 55000 before the first."""
         last = self._state.last
         if last is None or self._user.find(last) is None:
             raise QueryError("lastval is not yet defined in this session", "55000")
-        return self._state.current[last]
+        return last
 
     def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
         """What sets the position, at once and whatever becomes of the transaction. Raises: 22003."""

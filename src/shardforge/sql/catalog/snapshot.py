@@ -59,7 +59,7 @@ PG_CATALOG: Final = 11
 PG_TOAST: Final = 99
 
 TEMPORARY_PREFIX: Final = "pg_temp_"
-"""A session's temporary schema is this and its process id; `session_path` puts it first in the search path."""
+"""A session's temporary schema is this and its process id; `session_path` puts it into the search path."""
 
 SYSTEM_SCHEMAS: Final = {
     "pg_catalog": PG_CATALOG,
@@ -309,7 +309,7 @@ class CatalogSnapshot:
         """The relation that a name means; 3F000 when the named schema does not exist."""
         if schema is not None:
             return self.relation_in(self.schema_for_lookup(schema, search_path), name)
-        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):
+        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # else it is searched in its turn
             temporary = self._schema_names.get(search_path[0])
             if temporary is not None:
                 found = self._by_name.get((temporary.id, name))
@@ -462,9 +462,7 @@ class CatalogSnapshot:
     def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
         """The oid of the enum, domain, array over one, or row type that a name means; 0: none, or no such schema."""
         for entry in search_path if schema is None else (schema,):
-            if entry == "pg_temp" and search_path:
-                entry = search_path[0]
-            known = self.schema_by_name(entry)
+            known = self.schema_by_name(real_schema_name(entry, search_path))
             if known is not None:
                 found = self._type_in(known, name)
                 if found:
@@ -497,10 +495,7 @@ class CatalogSnapshot:
 
     def schema_for_lookup(self, name: str, search_path: Sequence[str] = ()) -> Schema:
         """The schema of that name (pg_temp: the session's own), or PostgreSQL's 3F000."""
-        own = search_path[0] if search_path else ""
-        if name == "pg_temp" and own.startswith(TEMPORARY_PREFIX):
-            name = own
-        schema = self.schema_by_name(name)
+        schema = self.schema_by_name(real_schema_name(name, search_path))
         if schema is None:
             raise QueryError(f'schema "{name}" does not exist', "3F000")
         return schema
@@ -524,16 +519,22 @@ class CatalogSnapshot:
     def current_schemas(self, search_path: Sequence[str], *, implicit: bool) -> list[str]:
         """current_schemas(): the path's existing schemas in order."""
         names = [s.name for s in map(self.schema_by_name, search_path) if s is not None]
-        temporary = [name for name in names if name.startswith(TEMPORARY_PREFIX)]
-        names = [name for name in names if not name.startswith(TEMPORARY_PREFIX)]
-        if implicit and "pg_catalog" not in names:
-            names.insert(0, "pg_catalog")
-        return list(dict.fromkeys((temporary if implicit else []) + names))
+        listed = "pg_temp" in search_path
+        first = [] if listed else [name for name in names if name.startswith(TEMPORARY_PREFIX)]
+        if "pg_catalog" not in names:
+            first.append("pg_catalog")
+        return list(dict.fromkeys([*(first if implicit else ()), *(name for name in names if name not in first)]))
 
     def session_path(self, search_path: Sequence[str], session_id: int) -> tuple[str, ...]:
-        """The path with the session's temporary schema in front, once it has one."""
+        """The path with the session's temporary schema, once it has one: before the entry `pg_temp`, or else first.
+
+        No other temporary schema is in it.
+        """
         own = f"{TEMPORARY_PREFIX}{session_id}"
-        return (own, *search_path) if own in self._schema_names else tuple(search_path)
+        path = [name for name in search_path if not name.startswith(TEMPORARY_PREFIX)]
+        if own in self._schema_names:
+            path.insert(path.index("pg_temp") if "pg_temp" in path else 0, own)
+        return tuple(path)
 
     def database_named(self, name: str) -> Database | None:
         """The database of that name."""
@@ -554,6 +555,13 @@ class CatalogSnapshot:
     def roles(self) -> Iterator[Role]:
         """Every role."""
         return iter(self._roles.values())
+
+
+def real_schema_name(name: str, search_path: Sequence[str]) -> str:
+    """The schema that a name stands for: `pg_temp` is the temporary schema in the session's path."""
+    if name != "pg_temp":
+        return name
+    return next((entry for entry in search_path if entry.startswith(TEMPORARY_PREFIX)), name)
 
 
 class FewRelations(CatalogSnapshot):

@@ -28,6 +28,7 @@ _WITHOUT_EFFECT: Final = frozenset(
 )
 """What makes an aggregate faster in PostgreSQL."""
 _KNOWN: Final = frozenset({"sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra", "parallel", "basetype"})
+_OLD_NAMES: Final = {"sfunc1": "sfunc", "stype1": "stype", "initcond1": "initcond"}
 _PARALLEL: Final = {"safe": "s", "restricted": "r", "unsafe": "u"}
 _EXAMPLES: Final = {
     oids.ANYELEMENT: oids.INT4,
@@ -45,8 +46,9 @@ async def create_aggregate(ddl: Ddl, node: Node) -> str:
     given: dict[str, Any] = {}
     for item in node["definition"]:
         option = item["DefElem"]
-        if option["defname"] in _KNOWN:
-            given[option["defname"]] = option.get("arg", {})
+        name = _OLD_NAMES.get(option["defname"], option["defname"])
+        if name in _KNOWN:
+            given[name] = option.get("arg", {})
         elif option["defname"] not in _WITHOUT_EFFECT:
             ddl.ctx.notice("WARNING", "42601", f'aggregate attribute "{option["defname"]}" not recognized')
     for name in ("stype", "sfunc"):

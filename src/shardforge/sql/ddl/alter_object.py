@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, IndexRelation
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.composite_types import rename_attribute
 from shardforge.sql.ddl.context import Ddl, Node
@@ -305,6 +305,8 @@ async def alter_owner(ddl: Ddl, node: Node) -> str:
     name = node["object"].get("String", {}).get("sval", "")
     if kind == "OBJECT_SCHEMA":
         schema = ddl.catalog.schema_for_lookup(name, ddl.search_path)
+        if schema.name in SYSTEM_SCHEMAS and owner.id != schema.owner:
+            raise unsupported("ALTER SCHEMA ... OWNER TO of a schema of the system")
         await ddl.put(replace(schema, owner=owner.id))
     elif kind == "OBJECT_DATABASE":
         await ddl.put(replace(database_named(ddl, name), owner=owner.id))

@@ -96,6 +96,14 @@ def _check_becomes(access: Access, owner: int) -> None:
         raise QueryError(f'must be member of role "{owner if role is None else role.name}"', "42501")
 
 
+def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
+    """Raises: 42501 unless the role may give an object to another, who could have created it in its schema."""
+    _check_becomes(access, owner)
+    theirs = access_of(access.catalog, access.catalog.role_by_id(owner))
+    if theirs is not None:
+        check_place(theirs, access.catalog, schema_id)
+
+
 def _owner_of_schema(access: Access, found: Descriptor) -> bool:
     schema = access.catalog.schema_by_id(found.schema_id) if isinstance(found, InSchema) else None
     return schema is not None and (access.owns(schema) or bool(schema.temporary_session))
@@ -129,10 +137,7 @@ def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
     if isinstance(new, Role) or isinstance(old, Role):
         return
     if new.owner != old.owner:
-        _check_becomes(access, new.owner)
-        theirs = access_of(access.catalog, access.catalog.role_by_id(new.owner))
-        if theirs is not None and isinstance(new, InSchema):
-            check_place(theirs, access.catalog, new.schema_id)
+        check_new_owner(access, new.owner, new.schema_id if isinstance(new, InSchema) else 0)
     if isinstance(new, InSchema) and isinstance(old, InSchema) and new.schema_id != old.schema_id:
         check_place(access, access.catalog, new.schema_id)
 

@@ -180,23 +180,13 @@ def entries_of(table: Table, index: Index) -> codec.Dropped:
 async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Write the entries of the table's new index, then the descriptor. Raises: 23505."""
     table = replace(table, version=table.version + 1)
-    entries = index_writer(ddl, table, index)
-    context = ddl.ctx.execution
     writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
     shown = ddl.store.progress
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
     shown[ddl.ctx.session_id] = progress
     try:
-        if not await copy_by_files(ddl, table, table, (index.number,), writer, progress=progress):
-            async for chunk in scan_rows(ddl, table):
-                progress.rows += len(chunk)
-                for row_key, row in chunk:
-                    for found in entries.entries(row, context):
-                        if writer.add(found.key, row_key, unique=index.unique):
-                            await writer.flush()
-            await writer.verify()
-    except DuplicateKeyError:
-        raise await _found_twice(ddl, table, entries) from None
+        with ddl.ctx.as_owner(table):
+            await _write_entries(ddl, table, index, writer, progress)
     finally:
         shown.pop(ddl.ctx.session_id, None)
     await writer.finish()
@@ -208,6 +198,22 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     if index.deferrable and not index.exclusion:
         await verify_distinct(ddl, table, index)
     return table
+
+
+async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWriter, progress: IndexProgress) -> None:
+    entries = index_writer(ddl, table, index)
+    context = ddl.ctx.execution
+    try:
+        if not await copy_by_files(ddl, table, table, (index.number,), writer, progress=progress):
+            async for chunk in scan_rows(ddl, table):
+                progress.rows += len(chunk)
+                for row_key, row in chunk:
+                    for found in entries.entries(row, context):
+                        if writer.add(found.key, row_key, unique=index.unique):
+                            await writer.flush()
+            await writer.verify()
+    except DuplicateKeyError:
+        raise await _found_twice(ddl, table, entries) from None
 
 
 def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:

@@ -20,7 +20,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import strings
 from shardforge.sql.ddl.operators import carrier
 from shardforge.sql.ddl.routines import find_routine
-from shardforge.sql.ddl.types import type_name
+from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.user_types import shown_type
 from shardforge.storedtypes import kind_of
 
@@ -39,6 +39,8 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
     shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
     _check_owner(ddl, source, target)
+    require_usage(ddl, source)
+    require_usage(ddl, target)
     if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
         end = "source" if source in DOMAIN_OIDS else "target"
         ddl.ctx.notice("WARNING", "42809", f"cast will be ignored because the {end} data type is a domain")

@@ -90,14 +90,13 @@ async def _exchange(
 
 async def _stored(ddl: Ddl, reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
     """What is stored of these rows, entries too."""
-    rows, context = conversion.rows, ddl.ctx.execution
     stored: dict[bytes, bytes] = {}
     keys = [await conversion.key(source) for source in old]
     for key, value in zip(keys, await _read(ddl, reading, keys), strict=True):
         assert value is not None, "the row was copied, or stored when it came"
+        _, *entries = conversion.pairs(conversion.rows.decode(value))
         stored[key] = value
-        for entry in rows.entries(rows.decode(value), context):
-            stored[entry.key] = key
+        stored.update((entry.key, key) for entry in entries)
     return stored
 
 

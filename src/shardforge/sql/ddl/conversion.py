@@ -7,12 +7,13 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTable).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.backfill import (
     Evaluate,
     Row,
@@ -55,6 +56,9 @@ class Conversion:
         self.is_plain = all(column is None or isinstance(column, Taken) for column in columns)
         """Whether the new rows have nothing but what the old ones have."""
         self._ddl = ddl
+        texts = [part.expression or "" for index in new.indexes for part in index.columns]
+        texts += [index.predicate or "" for index in new.indexes]
+        self._runs_owners_code = ddl.owner != new.owner and any(map(routines_named, texts))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]
         self._key_places = [rows.position[attnum] for attnum in rows.key_columns]
@@ -88,21 +92,27 @@ class Conversion:
         except MustWaitError:
             return tuple([await evaluate(self._ddl, function, source) for function in functions])
 
-    def pairs(self, row: Row) -> Iterator[Pair]:
+    def _as_owner(self) -> AbstractContextManager[None]:
+        """Index expressions run as the table's owner. USING and defaults are the statement's, and run as its user."""
+        return self._ddl.ctx.as_owner(self.new) if self._runs_owners_code else nullcontext()
+
+    def pairs(self, row: Row) -> list[Pair]:
         """What is stored of a new row."""
         rows = self.rows
         key = rows.row_key(row)
-        yield Pair(key, rows.encode(row), rows.table.indexes[0].unique, None)
-        for index in rows.indexes:
-            for found in index.entries(row, self._context):
-                yield Pair(found.key, key, found.unique, index)
+        pairs = [Pair(key, rows.encode(row), rows.table.indexes[0].unique, None)]
+        with self._as_owner():
+            for index in rows.indexes:
+                pairs += [Pair(found.key, key, found.unique, index) for found in index.entries(row, self._context)]
+        return pairs
 
     def duplicate(self, index: IndexWriter | None, row: Row) -> QueryError:
         """The error for a row whose key in an index, or its own, is another's too."""
         if index is None:
             values = [row[place] for place in self._key_places]
             return duplicate(self._ddl, self.new, self.new.indexes[0], values)
-        return duplicate(self._ddl, self.new, index.index, index.values(row, self._context))
+        with self._as_owner():
+            return duplicate(self._ddl, self.new, index.index, index.values(row, self._context))
 
 
 class Taken:

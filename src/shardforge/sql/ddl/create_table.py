@@ -195,14 +195,16 @@ async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
     await ddl.put(*extras.sequences, table, *extras.targets.values())
 
 
-async def create_table_for_query(ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool) -> bool:
-    """The empty table of CREATE TABLE AS or SELECT INTO; False when it exists already and may."""
+async def create_table_for_query(
+    ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool
+) -> Table | None:
+    """The empty table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
     _refuse(into)
     relation = into["rel"]
     schema = await creation_schema(ddl, relation)
     name = checked_name(relation["relname"])
     if not await free_or_skip(ddl, schema, name, skip=if_not_exists):
-        return False
+        return None
     given = strings(into.get("colNames", []))
     if len(given) > len(columns):
         raise QueryError("too many column names were specified", "42601")
@@ -220,4 +222,4 @@ async def create_table_for_query(ddl: Ddl, into: Node, columns: Sequence[OutputC
     table, extras = await _build(ddl, schema, name, definition, options)
     table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")), unlogged=_is_unlogged(relation))
     await _write(ddl, table, extras)
-    return True
+    return ddl.catalog.table_by_id(table.id)

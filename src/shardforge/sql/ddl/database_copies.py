@@ -13,7 +13,7 @@ from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
-from shardforge.sql.catalog.snapshot import KIND_OF, SYSTEM_SCHEMAS, CatalogSnapshot, Change, Descriptor
+from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.store import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.bulk import BulkWriter
@@ -22,7 +22,7 @@ from shardforge.sql.ddl.context import Ddl
 
 def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
     """All that users have made in a database."""
-    yield from (schema for schema in inside.schemas() if schema.id not in SYSTEM_SCHEMAS.values())
+    yield from (schema for schema in inside.schemas() if schema.database_id)
     yield from inside.extensions
     yield from inside.types()
     yield from inside.objects

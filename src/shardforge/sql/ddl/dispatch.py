@@ -10,6 +10,7 @@ from typing import Final
 
 from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
 from shardforge.sql.ddl import create_table as create_table_module
 from shardforge.sql.ddl import statement_rights
@@ -53,6 +54,8 @@ from shardforge.sql.ddl.view_ddl import create_view
 from shardforge.turns import breathe
 
 Run = Callable[[Ddl, Node], Awaitable[str]]
+ATTEMPTS_MAX: Final = 1000
+"""A statement keeps the locks of its earlier attempts, so it needs one more only for each object that others change."""
 
 
 async def _create_schema(ddl: Ddl, node: Node) -> str:
@@ -115,7 +118,21 @@ _STATEMENTS: Final[dict[str, Run]] = {
 }
 
 _REFUSED: Final = {
+    "AlterDatabaseRefreshCollStmt": "ALTER DATABASE ... REFRESH COLLATION VERSION",
+    "AlterEventTrigStmt": "ALTER EVENT TRIGGER",
+    "AlterExtensionContentsStmt": "ALTER EXTENSION ... ADD or DROP",
+    "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
+    "AlterForeignServerStmt": "ALTER SERVER",
+    "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
+    "AlterOperatorStmt": "ALTER OPERATOR ... SET",
+    "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
+    "AlterPublicationStmt": "ALTER PUBLICATION",
+    "AlterSubscriptionStmt": "ALTER SUBSCRIPTION",
     "AlterSystemStmt": "ALTER SYSTEM",
+    "AlterTableMoveAllStmt": "ALTER ... ALL IN TABLESPACE",
+    "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
+    "AlterTypeStmt": "ALTER TYPE ... SET",
+    "AlterUserMappingStmt": "ALTER USER MAPPING",
     "CreateAmStmt": "CREATE ACCESS METHOD",
     "CreateConversionStmt": "CREATE CONVERSION",
     "CreateEventTrigStmt": "CREATE EVENT TRIGGER",
@@ -123,13 +140,16 @@ _REFUSED: Final = {
     "CreateForeignServerStmt": "CREATE SERVER",
     "CreateForeignTableStmt": "CREATE FOREIGN TABLE",
     "CreateOpClassStmt": "CREATE OPERATOR CLASS",
+    "CreateOpFamilyStmt": "CREATE OPERATOR FAMILY",
     "CreatePLangStmt": "CREATE LANGUAGE",
     "CreatePublicationStmt": "CREATE PUBLICATION",
     "CreateSubscriptionStmt": "CREATE SUBSCRIPTION",
     "CreateTableSpaceStmt": "CREATE TABLESPACE",
     "CreateTransformStmt": "CREATE TRANSFORM",
     "CreateUserMappingStmt": "CREATE USER MAPPING",
+    "DropSubscriptionStmt": "DROP SUBSCRIPTION",
     "DropTableSpaceStmt": "DROP TABLESPACE",
+    "DropUserMappingStmt": "DROP USER MAPPING",
     "ImportForeignSchemaStmt": "IMPORT FOREIGN SCHEMA",
     "SecLabelStmt": "SECURITY LABEL",
 }
@@ -141,28 +161,28 @@ async def _run(ddl: Ddl, statement: Node) -> str:
         statement_rights.check(ddl, ddl.ctx.access, name, node)
     function = _STATEMENTS.get(name)
     if function is None:
-        what = _REFUSED.get(name, name.removesuffix("Stmt"))
-        raise unsupported(what)
+        raise unsupported(_REFUSED.get(name, "this statement"))
     return await function(ddl, node)
 
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     """Carry out a DDL statement in the session's transaction; returns the command tag. `text`: see `Ddl`."""
     breathe()  # a script may have many, and each copies the catalog's indexes
-    tag = None
-    while tag is None:
-        ddl = Ddl(ctx, text, repeated=True)
+    attempts = 0
+    while True:
+        ddl, read = Ddl(ctx, text, repeated=True), ctx.catalog
+        attempts += 1
         with naming_types(ctx.catalog, ctx.search_path):
             try:
-                tag = await _run(ddl, node)
+                return await _run(ddl, node)
             except OutdatedError:
-                if not ddl.may_repeat:
+                # With the same catalog, another attempt would fail in the same way.
+                if not ddl.may_repeat or ctx.catalog is read or attempts == ATTEMPTS_MAX:
                     raise
-    return tag
 
 
 async def create_table_for_query(
     into: Node, columns: Sequence[OutputColumn], ctx: DdlContext, if_not_exists: bool = False
-) -> bool:
-    """Make the table of CREATE TABLE AS or SELECT INTO; False when it exists already and may."""
+) -> Table | None:
+    """Make the table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
     return await create_table_module.create_table_for_query(Ddl(ctx), into, columns, if_not_exists=if_not_exists)

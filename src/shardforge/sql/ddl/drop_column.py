@@ -59,6 +59,9 @@ async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
     table = build.replace_column(table, gone)
     comments = {k: v for k, v in table.column_comments.items() if k != column.id}
     table = replace(table, layouts=(*table.layouts, build.row_layout(table)), column_comments=comments)
+    table = replace(
+        table, column_acls={attnum: acl for attnum, acl in table.column_acls.items() if attnum != column.id}
+    )
     table = replace(table, version=table.version + 1)
     await ddl.put(table)
     await views.renew(ddl)

@@ -67,7 +67,7 @@ def settle(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
         return
     if not cascade:
         raise QueryError(
-            f"cannot drop {what} because other objects depend on it",
+            f"cannot drop {what} because other objects depend on {'them' if what.endswith('object(s)') else 'it'}",
             "2BP01",
             detail="\n".join(f"{thing} depends on {on}" for thing, on in plan.reports),
             hint="Use DROP ... CASCADE to drop the dependent objects too.",

@@ -114,7 +114,8 @@ async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> 
     table = await with_exclusion(ddl, table, wanted)
     index = table.indexes[-1]
     table = await build_index(ddl, table, index)
-    await _verify(ddl, table, index)
+    with ddl.ctx.as_owner(table):
+        await _verify(ddl, table, index)
     return table
 
 

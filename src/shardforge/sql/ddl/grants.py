@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Sequence, Table, UserType, View
+from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
 from shardforge.sql.catalog.grants import Grant
 from shardforge.sql.catalog.privileges import (
     COLUMN_RIGHTS,
@@ -29,7 +29,8 @@ from shardforge.sql.ddl.access_lists import Change, changed
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, strings, system_catalog
 from shardforge.sql.ddl.routines import find_routine
-from shardforge.sql.ddl.user_types import own_type_named
+from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.ddl.user_types import own_type_named, type_oid
 from shardforge.sql.functions.privileges import PRIVILEGES
 
 _LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
@@ -58,6 +59,8 @@ async def grant(ddl: Ddl, node: Node) -> str:
         return tag
     if kind is None:
         return _fixed(node, tag)
+    if "grantor" in node and ddl.role(node["grantor"]).name != ddl.ctx.user:
+        raise QueryError("grantor must be current user", "0A000")
     whole, columns = rights_named(node, kind)
     change = change_of(ddl, node)
     for found in list(_targets(ddl, node)):
@@ -130,7 +133,17 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
             assert routine is not None, "a missing one is an error"
             yield routine
         else:
-            yield own_type_named(ddl, strings(item["List"]["items"]))
+            yield _type(ddl, strings(item["List"]["items"]), kind)
+
+
+def _type(ddl: Ddl, names: list[str], kind: str) -> UserType:
+    found = own_type_named(ddl, names)
+    if type_oid(ddl, names) == found.id + 1:
+        hint = "Set the privileges of the element type instead."
+        raise QueryError("cannot set privileges of array types", "0LP01", hint=hint)
+    if kind == "OBJECT_DOMAIN" and not isinstance(found, Domain):
+        raise QueryError(f'"{found.name}" is not a domain', "42809")
+    return found
 
 
 def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
@@ -153,7 +166,7 @@ def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
     if kind == "OBJECT_SEQUENCE":
         return [r for r in catalog.relations_of_schema(schema) if isinstance(r, Sequence)]
     routines = [known.routine for known in catalog.routines if known.routine.schema_id == schema]
-    kinds = {"OBJECT_FUNCTION": "f", "OBJECT_PROCEDURE": "p"}.get(kind, "fp")
+    kinds = {"OBJECT_FUNCTION": "fa", "OBJECT_PROCEDURE": "p"}.get(kind, "fap")
     return [routine for routine in routines if routine.kind in kinds]
 
 
@@ -203,6 +216,8 @@ def _change_columns(
     if not change.adds:
         wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
     for name, letters in columns.items():
+        if name in SYSTEM_COLUMNS and isinstance(found, Table):
+            continue  # whoever may read a column may read these too
         if name not in by_name:
             raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
         wanted[by_name[name]] = wanted.get(by_name[name], "") + letters

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.hashtables import table_for
-from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.descriptors import Index, Table, View
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
@@ -30,12 +31,14 @@ from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.turns import each
 
 COMPUTED: Final = "computed"
-"""Marks a RangeVar that means the rows of a materialized view's query, or its table as the target of a refresh."""
+"""Marks a RangeVar that means the rows of a materialized view's query, or a table as the target that the
+statement which has made or emptied it fills. That takes no INSERT privilege."""
 
 
-def computed(ddl: Ddl, table: Table) -> Node:
-    """A materialized view as `COMPUTED` says."""
-    return {"schemaname": schema_of(ddl, table).name, "relname": table.name, "inh": True, COMPUTED: True}
+def computed(catalog: CatalogSnapshot, table: Table) -> Node:
+    """A RangeVar for the table, marked as `COMPUTED`."""
+    schema, name = catalog.qualified_name(table)
+    return {"schemaname": schema, "relname": name, "inh": True, COMPUTED: True}
 
 
 async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
@@ -44,10 +47,9 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     query, used, bound = resolve_query(ddl, node["query"])
     if uses_temporary(ddl, used):
         raise QueryError("materialized views must not use temporary tables or views", "0A000")
-    if not await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists"))):
+    table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists")))
+    if table is None:
         return None
-    table = find(ddl, into["rel"])
-    assert isinstance(table, Table), "it has just been made"
     columns = tuple(visible_columns(table))
     text = stored_text(query, [column.name for column in columns])
     view = View(
@@ -58,7 +60,7 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
         columns=columns,
         depends_on=tuple(sorted(used)),  # type: ignore[arg-type]
         search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(bound, used))),
+        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
         depends_on_types=types_used(bound, text),
         depends_on_routines=routines_used(bound),
     )
@@ -85,7 +87,7 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
         table = await empty(ddl, await ddl.lock_exclusively(found))
         return await mark_populated(ddl, table, populated=False)
     table = await ddl.lock(found, TableLockMode.EXCLUSIVE)
-    if not any(i.unique and i.predicate is None and all(p.column_id for p in i.columns) for i in table.indexes[1:]):
+    if not any(map(_identifies_rows, table.indexes[1:])):
         shown = f"{schema_of(ddl, table).name}.{table.name}"
         raise QueryError(
             f'cannot refresh materialized view "{shown}" concurrently',
@@ -93,6 +95,11 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
             hint="Create a unique index with no WHERE clause on one or more columns of the materialized view.",
         )
     return table
+
+
+def _identifies_rows(index: Index) -> bool:
+    whole = index.predicate is None and index.state == "public"
+    return index.unique and whole and all(part.column_id for part in index.columns)
 
 
 async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
@@ -103,7 +110,7 @@ async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
 
 
 async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]]) -> None:
-    """Delete and insert what makes the difference between the stored rows and these. Raises: 23505."""
+    """Delete and insert what makes the difference between the stored rows and these. Raises: 21000, 23505."""
     target = Target(ChangePlanner(ddl.catalog).of_table(table))
     writer, numbers = target.writer, ddl.store.sequences
     identities = Pile(writer.encode((*row, 0)) for row in each(rows))
@@ -111,6 +118,9 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     gone: list[Changed] = Pile()
     for identity in each(identities):
         wanted[identity] = wanted.get(identity, 0) + 1
+        if wanted[identity] > 1 and None not in writer.decode(identity):
+            message = f'new data for materialized view "{table.name}" contains duplicate rows without any null columns'
+            raise QueryError(message, "21000")
     async for chunk in scan_rows(ddl, table):
         for key, row in chunk:
             identity = writer.encode((*row[:-1], 0))

@@ -136,6 +136,10 @@ async def creation_schema(ddl: Ddl, node: Node) -> Schema:
     temporary = node.get("relpersistence") == "t"
     if temporary and name is not None and name != "pg_temp":
         raise QueryError("cannot create temporary relation in non-temporary schema", "42P16")
+    if name is None and _begins_with_temporary(ddl):
+        name = "pg_temp"
+    if name == "pg_temp" and node.get("relpersistence") == "u":
+        raise QueryError("only temporary relations may be created in temporary schemas", "42P16")
     if temporary or name == "pg_temp":
         return await temporary_schema(ddl)
     if name is None:
@@ -145,6 +149,12 @@ async def creation_schema(ddl: Ddl, node: Node) -> Schema:
             error.position = position_of(node)
             raise
     return schema_for_new(ddl, name, node["relname"])
+
+
+def _begins_with_temporary(ddl: Ddl) -> bool:
+    """Whether search_path lists `pg_temp` before every schema that there is."""
+    listed = (name for name in ddl.search_path if not name.startswith(TEMPORARY_PREFIX))
+    return next((name for name in listed if name == "pg_temp" or ddl.catalog.schema_by_name(name)), "") == "pg_temp"
 
 
 def schema_for_new(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
@@ -171,6 +181,8 @@ async def schema_or_temporary(ddl: Ddl, schema_name: str | None, name: str) -> S
 
 async def temporary_schema(ddl: Ddl) -> Schema:
     """The session's temporary schema, made when this is its first temporary object."""
+    if ddl.ctx.restricted:  # the session's user would find the object in place of another
+        raise QueryError("cannot create temporary table within security-restricted operation", "42501")
     name = f"{TEMPORARY_PREFIX}{ddl.ctx.session_id}"
     schema = ddl.catalog.schema_by_name(name)
     if schema is None:

@@ -97,11 +97,11 @@ def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
             yield f"default privileges on new {_PLURALS[entry.kind]}s belonging to role {name}"
 
 
-def _members(ddl: Ddl, node: Node) -> list[Role]:
+def _members(ddl: Ddl, node: Node, verb: str) -> list[Role]:
     roles = [ddl.role(item["RoleSpec"]) for item in node["roles"]]
     for role in roles:
         if ddl.ctx.access is not None and role.id not in ddl.ctx.access.roles:
-            raise QueryError("permission denied to drop objects", "42501")
+            raise QueryError(f"permission denied to {verb} objects", "42501")
         if role.id < 16384:
             raise QueryError(
                 f"cannot drop objects owned by role {role.name} because they are required by the database system",
@@ -112,7 +112,9 @@ def _members(ddl: Ddl, node: Node) -> list[Role]:
 
 async def reassign_owned(ddl: Ddl, node: Node) -> str:
     """REASSIGN OWNED BY ... TO: another owner for everything in this database."""
-    roles, new = {role.id for role in _members(ddl, node)}, ddl.role(node["newrole"])
+    roles, new = {role.id for role in _members(ddl, node, "reassign")}, ddl.role(node["newrole"])
+    if ddl.ctx.access is not None and new.id not in ddl.ctx.access.roles:
+        raise QueryError("permission denied to reassign objects", "42501")
     for found in list(objects_of(ddl.catalog)):
         if found.owner not in roles:
             continue
@@ -126,7 +128,7 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
 
 async def drop_owned(ddl: Ddl, node: Node) -> str:
     """DROP OWNED BY: what the roles own in this database, and what was granted to them."""
-    roles = {role.id for role in _members(ddl, node)}
+    roles = {role.id for role in _members(ddl, node, "drop")}
     plan = DropPlan()
     for found in list(objects_of(ddl.catalog)):
         if found.owner not in roles:
@@ -143,8 +145,8 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             plan.objects[found.id] = found
         elif isinstance(found, Schema):
             plan.schemas[found.id] = found
+    await leave_operators(ddl, roles, None)  # first, for they depend on their functions
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
-    await leave_operators(ddl, roles, None)
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
         for left in list(objects_of(ddl.catalog)):

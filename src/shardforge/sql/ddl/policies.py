@@ -180,7 +180,7 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
         columns=(),
         depends_on=tuple(TableId(oid) for oid in sorted(used)),
         search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(bound, used))),
+        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
         depends_on_types=(*types_used(bound, text), *routines_used(bound)),
     )
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import secret_of, utc_text
-from shardforge.sql.catalog.roles import PREDEFINED, memberships
+from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
+from shardforge.sql.catalog.roles import DATABASE_OWNER, PREDEFINED, memberships
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
@@ -61,7 +61,7 @@ def _password(ddl: Ddl, arg: Node | None) -> str | None:
     if arg is None:
         return None
     password = arg["String"].get("sval", "")
-    if not password:
+    if is_empty(password):
         ddl.notice("empty string is not a valid password, clearing password")
         return None
     if _MD5_SECRET.fullmatch(password):
@@ -87,9 +87,11 @@ async def create_role(ddl: Ddl, node: Node) -> str:
     groups = [ddl.role(spec) for spec in lists.get("addroleto", [])]
     for group in groups:
         _check_giver(ddl, group)
-    members = [_membership(ddl.role(spec), role, add=True) for spec in lists.get("rolemembers", [])]
-    members += [_membership(ddl.role(spec), role, add=True, admin=True) for spec in lists.get("adminmembers", [])]
-    await ddl.put(replace(role, member_of=tuple(group.id for group in groups)), *members)
+        _check_may_join(role, group)
+    role = replace(role, member_of=tuple(group.id for group in groups))
+    await ddl.put(role)
+    await _change_members(ddl, role, lists.get("adminmembers", []), adds=True, admin=True)
+    await _change_members(ddl, role, lists.get("rolemembers", []), adds=True)
     return "CREATE ROLE"
 
 
@@ -106,9 +108,7 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
             raise QueryError("permission denied", "42501")
     _check_attributes(ddl, fields)
     if "rolemembers" in lists:
-        add = int(node.get("action", 1)) > 0
-        members = [ddl.role(spec) for spec in lists["rolemembers"]]
-        await ddl.put(*(_membership(member, role, add=add) for member in members))
+        await _change_members(ddl, role, lists["rolemembers"], adds=int(node.get("action", 1)) > 0)
     if fields:
         if role.id == 10 and fields.get("superuser") is False:
             raise QueryError("the bootstrap superuser must stay a superuser", "0A000")
@@ -203,27 +203,49 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
 async def grant_role(ddl: Ddl, node: Node) -> str:
     """GRANT role TO role, and REVOKE."""
     adds = bool(node.get("is_grant"))
-    admin = "opt" in node and node["opt"][0]["DefElem"]["arg"]["Boolean"].get("boolval", False)
+    admin = _is_about_admin_option(node)
     for granted in node["granted_roles"]:
         group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
         _check_giver(ddl, group)
-        if adds:  # or two transactions could close a circle together
-            group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-        for grantee in node["grantee_roles"]:
-            member = await ddl.hold(ddl.role(grantee["RoleSpec"]), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-            if adds and group.id in memberships(ddl.catalog, member, inherited=False) - {member.id}:
-                direct = group.id in member.member_of and (not admin or group.id in member.admin_of)
-                if direct:
-                    ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
-                    continue
-            if adds and member.id in memberships(ddl.catalog, group, inherited=False):
-                raise QueryError(f'role "{group.name}" is a member of role "{member.name}"', "0LP01")
-            if not adds and group.id not in member.member_of:
-                message = f'role "{member.name}" is not a member of role "{group.name}"'
-                ddl.ctx.notice("WARNING", "01000", message)
-                continue
-            await ddl.put(_membership(member, group, add=adds, admin=admin))
+        members = [grantee["RoleSpec"] for grantee in node["grantee_roles"]]
+        await _change_members(ddl, group, members, adds=adds, admin=admin)
     return "GRANT ROLE" if adds else "REVOKE ROLE"
+
+
+async def _change_members(ddl: Ddl, group: Role, members: list[Node], *, adds: bool, admin: bool = False) -> None:
+    """Let roles into a group, or take them out. `admin`: as for `_membership`. Raises: 0LP01."""
+    if adds and members:  # or two transactions could close a circle together
+        group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    for spec in members:
+        member = await ddl.hold(ddl.role(spec), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        if adds:
+            _check_may_join(member, group)
+            if member.id in memberships(ddl.catalog, group, inherited=False):
+                raise QueryError(f'role "{group.name}" is a member of role "{member.name}"', "0LP01")
+            if group.id in (member.admin_of if admin else member.member_of):
+                ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
+                continue
+        elif group.id not in member.member_of:
+            ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"')
+            continue
+        await ddl.put(_membership(member, group, add=adds, admin=admin))
+
+
+def _check_may_join(member: Role, group: Role) -> None:
+    """Raises: 0LP01 for pg_database_owner, whose only member is the owner of the current database."""
+    if group.id == DATABASE_OWNER:
+        raise QueryError(f'role "{group.name}" cannot have explicit members', "0LP01")
+    if member.id == DATABASE_OWNER:
+        raise QueryError(f'role "{member.name}" cannot be a member of any role', "0LP01")
+
+
+def _is_about_admin_option(node: Node) -> bool:
+    """Whether the statement says WITH ADMIN OPTION, or ADMIN OPTION FOR. Raises: 0A000 for other options."""
+    options = [item["DefElem"] for item in node.get("opt", [])]
+    for option in options:
+        if option["defname"] != "admin":
+            raise unsupported(f"the {option['defname'].upper()} option of a membership")
+    return any(option["arg"]["Boolean"].get("boolval", False) or not node.get("is_grant") for option in options)
 
 
 def _check_giver(ddl: Ddl, group: Role) -> None:
@@ -233,5 +255,6 @@ def _check_giver(ddl: Ddl, group: Role) -> None:
         return
     if group.superuser:
         raise QueryError("must be superuser to alter superusers", "42501")
-    if not access.role.create_role and group.id not in access.role.admin_of:
+    roles = map(ddl.catalog.role_by_id, memberships(ddl.catalog, access.role, inherited=False))
+    if not access.role.create_role and not any(role is not None and group.id in role.admin_of for role in roles):
         raise QueryError(f'must have admin option on role "{group.name}"', "42501")

@@ -26,9 +26,9 @@ def uses_of(routine: Routine, environment: BindEnvironment) -> Uses | None:
     columns: set[tuple[int, int]] = set()
     others: set[int] = set()
     for node, names, bound in statements_of(routine, environment):
-        named = {found.id for _, found in names.relations.values()}
+        named = {found.id for _, found in (*names.relations.values(), *names.row_functions.values())}
         relations |= named | set(_sequences(bound))
-        columns |= set(columns_used(bound, named)) | set(_columns_changed(bound))
+        columns |= set(columns_used(environment.catalog, bound, named)) | set(_columns_changed(bound))
         others |= {*types_used(bound, deparse_statement(node)), *routines_used(bound)}
     return Uses(tuple(sorted(relations)), tuple(sorted(columns)), tuple(sorted(others)))
 

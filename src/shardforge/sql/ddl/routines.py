@@ -19,6 +19,7 @@ from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
+from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import (
@@ -153,6 +154,8 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
             routine = replace(routine, security_definer=bool(arg["Boolean"].get("boolval")))
         elif name == "leakproof":
             routine = replace(routine, leakproof=bool(arg["Boolean"].get("boolval")))
+            if routine.leakproof and ddl.ctx.access is not None:
+                raise QueryError("only superuser can define a leakproof function", "42501")
         elif name == "parallel":
             word = arg["String"]["sval"]
             if word not in _PARALLEL:
@@ -318,8 +321,7 @@ def candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
     """The routines of a name in the schema, or else in those of the search path."""
     path = ddl.search_path if schema is None else (schema,)
     for entry in path:
-        own = ddl.search_path[0] if entry == "pg_temp" and ddl.search_path else entry
-        known = ddl.catalog.schema_by_name(own)
+        known = ddl.catalog.schema_by_name(real_schema_name(entry, ddl.search_path))
         for found in ddl.catalog.routines.named(name):
             if known is not None and found.routine.schema_id == known.id:
                 yield found.routine
@@ -350,10 +352,7 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
             raise QueryError(text, "42883")
         ddl.notice(f"{absent}, skipping")
         return None
-    if found[0].kind == "a" and kind == "OBJECT_FUNCTION":
-        hint = "Use DROP AGGREGATE to drop aggregate functions."
-        raise QueryError(f'"{name}" is an aggregate function', "42809", hint=hint)
-    if found[0].kind not in _KINDS[kind]:
+    if found[0].kind not in _KINDS[kind] + ("a" if kind == "OBJECT_FUNCTION" else ""):
         types_text = ", ".join(format_type(p.type_oid) for p in inputs(found[0]))
         if kind == "OBJECT_AGGREGATE":
             raise QueryError(f"function {name}({types_text}) is not an aggregate", "42809")
@@ -411,5 +410,7 @@ async def alter_routine(ddl: Ddl, node: Node) -> str:
     """ALTER FUNCTION with options."""
     kind = node["objtype"]
     old = altered_routine(ddl, node["func"], kind)
+    if old.kind == "a":
+        raise QueryError(f'"{old.name}" is an aggregate function', "42809")
     await ddl.put(replace(_attributes(ddl, node["actions"], old), version=old.version + 1))
     return f"ALTER {_WORDS[kind].upper()}"

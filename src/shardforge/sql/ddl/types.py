@@ -67,6 +67,13 @@ def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
         require_storable(ddl, field.type_oid, position)
 
 
+def require_usage(ddl: Ddl, oid: int) -> None:
+    """Raises: 42501 unless the user has USAGE on a type."""
+    found = ddl.catalog.type_by_id(oid)
+    if ddl.ctx.access is not None and found is not None:
+        ddl.ctx.access.require(found, "U")
+
+
 def type_name(ddl: Ddl, node: Node) -> WrittenType:
     """What a TypeName means. Raises: 42704, 42601."""
     if node.get("setof"):

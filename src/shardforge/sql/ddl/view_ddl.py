@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Schema, View
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Schema, Table, View
 from shardforge.sql.catalog.object_names import objects_named
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import output_collation
@@ -34,6 +35,8 @@ async def create_view(ddl: Ddl, node: Node) -> str:
     name = checked_name(relation["relname"])
     schema = await creation_schema(ddl, relation)
     query, used, bound = resolve_query(ddl, node["query"])
+    if relation.get("relpersistence") == "u":
+        raise QueryError("views cannot be unlogged because they do not have storage", "42601")
     if not schema.temporary_session and uses_temporary(ddl, used):
         if "schemaname" in relation:
             raise QueryError("cannot create temporary relation in non-temporary schema", "42P16")
@@ -51,7 +54,7 @@ async def create_view(ddl: Ddl, node: Node) -> str:
         owner=ddl.owner,
         depends_on=tuple(TableId(oid) for oid in sorted(used)),
         search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(bound, used))),
+        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
         type_oid=row_type,
         array_type_oid=row_type + 1,
         temporary_session=schema.temporary_session,
@@ -87,13 +90,25 @@ def _columns(bound: tree.Query, aliases: list[str]) -> tuple[Column, ...]:
     return tuple(columns)
 
 
-def columns_used(bound: tree.BoundStatement, used: set[int]) -> Iterator[tuple[int, int]]:
-    """(relation, column) of what a query reads of these relations."""
+def columns_used(catalog: CatalogSnapshot, bound: tree.BoundStatement, used: set[int]) -> Iterator[tuple[int, int]]:
+    """(relation, column) of what a query reads of these relations, also from rows that functions return."""
+
+    def columns_of_type(type_oid: int) -> list[tuple[int, int]]:
+        row = catalog.row_type(type_oid)
+        if not isinstance(row, Table) or row.id not in used:
+            return []
+        return [(row.id, column.id) for column in row.columns if not column.dropped and not column.hidden]
+
+    read = {part.column for part in walk.nodes(bound) if isinstance(part, tree.ColumnRef)}
     for part in walk.nodes(bound):
         if isinstance(part, tree.Scan) and part.table.id in used:
-            for _, attnum in part.columns:
-                if attnum > 0:
-                    yield part.table.id, attnum
+            yield from ((part.table.id, attnum) for _, attnum in part.columns if attnum > 0)
+        elif isinstance(part, tree.FunctionScan):
+            for function, ids in zip(part.functions, part.columns, strict=True):
+                returned = zip(ids, columns_of_type(function.type), strict=False)
+                yield from (column for column_id, column in returned if column_id in read)
+        elif isinstance(part, tree.FieldSelect):
+            yield from columns_of_type(part.arg.type)[part.offset : part.offset + 1]
 
 
 def types_used(bound: tree.BoundStatement, query: str) -> tuple[int, ...]:

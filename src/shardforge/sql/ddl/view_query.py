@@ -76,7 +76,7 @@ def _named(select: Node, names: Sequence[str]) -> tuple[Node, dict[str, int]]:
         select = _named_values(select, names)
     else:
         targets = []
-        for place, (item, name) in enumerate(zip(select["targetList"], names, strict=True), start=1):
+        for place, (item, name) in enumerate(zip(select.get("targetList", []), names, strict=True), start=1):
             target = {key: value for key, value in item["ResTarget"].items() if key != "name"}
             implied = column_name(target["val"])
             if item["ResTarget"].get("name", implied) != name:
@@ -149,6 +149,8 @@ class NameResolver:
             return node
         if "RangeVar" in node:
             return {"RangeVar": self._relation(node["RangeVar"])}
+        if id(node) in self._uses.row_functions:
+            return self._row_function(node)
         if "ColumnRef" in node:
             qualified = self._uses.columns.get(id(node["ColumnRef"]))
             return self._without_schema(node) if qualified is None else _reference(*qualified[1])
@@ -210,6 +212,8 @@ class NameResolver:
         _, relation, attnum = self._uses.steps[id(node)]
         found: Any = self._ddl.catalog.relation_by_id(relation)
         columns = found.columns if isinstance(found, Table | View) else ()
+        if isinstance(found, Table):
+            self.used.add(relation)
         name = next((column.name for column in columns if column.id == attnum), None)
         return node if name is None else {"String": {"sval": name}}
 
@@ -266,15 +270,23 @@ class NameResolver:
             schema = "pg_temp"
         made = {**node, "schemaname": schema, "relname": name}
         if isinstance(found, (Table, View)):
-            return self._with_alias(made, node, found)
+            return self._with_alias(made, node["relname"], name, found)
         return made
 
-    def _with_alias(self, made: Node, node: Node, old: Table | View) -> Node:
-        """The relation under the names that the query knows it and its columns by."""
+    def _row_function(self, node: Node) -> Node:
+        """A function in FROM that returns the rows of a table: the query needs the table's columns."""
+        table = self._uses.row_functions[id(node)][1]
+        self.used.add(table.id)
+        made = {key: self.visit(value) for key, value in node.items()}
+        old, new = (column_name(one["functions"][0]["List"]["items"][0]) for one in (node, made))
+        return made if node.get("ordinality") else self._with_alias(made, old, new, table)
+
+    def _with_alias(self, made: Node, old_name: str, new_name: str, old: Table | View) -> Node:
+        """A FROM item under the names that the query knows it and the columns of its relation by."""
         new: Any = self._ddl.catalog.relation_by_id(old.id)
         if new is None:  # others have had their turns since the query was bound
             raise OutdatedError(f'relation "{old.name}" does not exist', "42P01")
-        alias = node.get("alias", {})
+        alias = made.get("alias", {})
         given = [item["String"]["sval"] for item in alias.get("colnames", [])]
         before = [column for column in old.columns if not column.dropped and not column.hidden]
         known = {c.id: given[at] if at < len(given) else c.name for at, c in enumerate(before)}
@@ -283,10 +295,10 @@ class NameResolver:
         while wanted and wanted[-1] == after[len(wanted) - 1].name:
             wanted.pop()
         made = {key: value for key, value in made.items() if key != "alias"}
-        visible = alias.get("aliasname", node["relname"])
+        visible = alias.get("aliasname", old_name)
         if wanted:
             made["alias"] = {"aliasname": visible, "colnames": [{"String": {"sval": name}} for name in wanted]}
-        elif "aliasname" in alias or visible != made["relname"]:
+        elif "aliasname" in alias or visible != new_name:
             made["alias"] = {"aliasname": visible}
         return made
 
@@ -324,7 +336,8 @@ def _names_places(node: Any) -> bool:
         return any(map(_names_places, node))
     if not isinstance(node, dict):
         return False
-    return "colnames" in node.get("RangeVar", {}).get("alias", {}) or any(map(_names_places, node.values()))
+    item = node.get("RangeVar") or node.get("RangeFunction", {})
+    return "colnames" in item.get("alias", {}) or any(map(_names_places, node.values()))
 
 
 class _OfPolicy(NamedTuple):

@@ -14,32 +14,28 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
 
 
-def _values(context: EvalContext, oid: int) -> list[float]:
-    return [label.order for label in context.catalog.enum_labels(oid)]
-
-
-def _end(position: int) -> Callable[..., Callable[..., float]]:
+def _end(place: slice) -> Callable[..., Callable[..., float]]:
     def factory(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., float]:
         def end(context: EvalContext, _value: Any) -> float:
-            values = _values(context, arg_types[0])
+            values = context.catalog.enum_values(arg_types[0], lambda values: values[place])
             if not values:
                 shown = context.catalog.format_type(arg_types[0], None)
                 raise QueryError(f"enum {shown} contains no values", "55000")
-            return values[position]
+            return float(values[0])
 
         return end
 
     return factory
 
 
-implements("enum_first", context=True, typed=True)(_end(0))
-implements("enum_last", context=True, typed=True)(_end(-1))
+implements("enum_first", context=True, typed=True)(_end(slice(1)))
+implements("enum_last", context=True, typed=True)(_end(slice(-1, None)))
 
 
 @implements("enum_range_all", context=True, typed=True)
 def enum_range_all(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array]:
     """Every value, in order."""
-    return lambda context, _value: Array(_values(context, arg_types[0]))
+    return lambda context, _value: Array(context.catalog.enum_values(arg_types[0], list))
 
 
 @implements("enum_range_bounds", context=True, typed=True)
@@ -47,7 +43,9 @@ def enum_range_bounds(arg_types: tuple[int, ...], _result_type: int) -> Callable
     """The values between two, both among them; NULL is the type's own end."""
 
     def between(context: EvalContext, low: float | None, high: float | None) -> Array:
-        values = _values(context, arg_types[0])
-        return Array(v for v in values if (low is None or low <= v) and (high is None or v <= high))
+        def within(values: list[float]) -> list[float]:
+            return [v for v in values if (low is None or low <= v) and (high is None or v <= high)]
+
+        return Array(context.catalog.enum_values(arg_types[0], within))
 
     return between

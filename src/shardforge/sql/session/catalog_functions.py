@@ -137,12 +137,14 @@ class CatalogFunctions(SearchObjects):
 
     # ---- enums -----------------------------------------------------------------------------------
 
-    def enum_labels(self, oid: int) -> list[EnumLabel]:
-        """The labels of an enum type, in order. Raises: 55P04 when one of them may not be used yet."""
+    def enum_values(self, oid: int, choose: Callable[[list[float]], list[float]]) -> list[float]:
+        """The chosen values of an enum type, in order. Raises: 55P04 when one of these may not be used yet."""
         enum = self._enum(oid)
-        for label in enum.labels:
-            self._require_safe(enum, label)
-        return list(enum.labels)
+        labels = {label.order: label for label in enum.labels}
+        chosen = choose(list(labels))
+        for value in chosen:
+            self._require_safe(enum, labels[value])
+        return chosen
 
     def enum_in(self, oid: int, text: str) -> float:
         """The value with a label. Raises: 22P02, 55P04."""
@@ -516,8 +518,8 @@ class CatalogFunctions(SearchObjects):
         return self._own_sequences.currval(oid)
 
     def lastval(self) -> int:
-        """The value of the session's last nextval. Raises: 55000."""
-        return self._own_sequences.lastval()
+        """The value of the session's last nextval. Raises: 55000, 42501."""
+        return self.currval(self._own_sequences.last_used())
 
     def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
         """What sets the position. Raises: 22003."""

@@ -14,6 +14,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.ddl import create_table_for_query
+from shardforge.sql.ddl.materialized import computed
 from shardforge.sql.session import changefeed, copy_bulk, copy_files, materialized, prepared_sql, read_only
 from shardforge.sql.session.copy_binary import (
     HEADER,
@@ -333,14 +334,12 @@ async def create_table_as(session: Session, node: Node, prepared: Prepared, para
     exists_ok = node.get("if_not_exists", False)
     with context.transaction.as_of_now():
         made = await create_table_for_query(into, inner.columns, session.ddl_context(), exists_ok)
-    if not made:
+    if made is None or into.get("skipData"):
         return Outcome("CREATE TABLE AS")
-    count = 0
-    if not into.get("skipData"):
-        insert = {"relation": into["rel"], **_source_of_insert(query)}
-        filling = replace(statement, node={"InsertStmt": insert})
-        filled = await session.run(session.prepare_parsed(filling, types, variables=variables), params)
-        count = int(filled.tag.rsplit(" ", 1)[1])
+    insert = {"relation": computed(session.catalog, made), **_source_of_insert(query)}
+    filling = replace(statement, node={"InsertStmt": insert})
+    filled = await session.run(session.prepare_parsed(filling, types, variables=variables), params)
+    count = int(filled.tag.rsplit(" ", 1)[1])
     return Outcome(f"SELECT {count}")
 
 

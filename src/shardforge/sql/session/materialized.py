@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +11,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session import read_only
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.restricted import as_owner
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.descriptors import Table
@@ -29,7 +29,7 @@ async def create(session: Session, node: Node, prepared: Prepared) -> Outcome:
         table = await materialized.create_materialized_view(ddl, node)
     if table is None or node["into"].get("skipData"):
         return Outcome("CREATE MATERIALIZED VIEW")
-    with _as_owner(session, table):
+    with as_owner(session, table):
         return Outcome(f"SELECT {await _fill(session, ddl, table, prepared)}")
 
 
@@ -42,7 +42,7 @@ async def refresh(session: Session, node: Node, prepared: Prepared, params: Sequ
     ddl = Ddl(session.ddl_context(), prepared.statement.text)
     with context.transaction.as_of_now():
         table = await materialized.begin_refresh(ddl, node)
-    with _as_owner(session, table):
+    with as_owner(session, table):
         if node.get("concurrent"):
             select = _rows_of(ddl, table)
             rows, _ = await session.fetch_all(await _run(session, prepared, select))
@@ -53,14 +53,9 @@ async def refresh(session: Session, node: Node, prepared: Prepared, params: Sequ
     return Outcome("REFRESH MATERIALIZED VIEW")
 
 
-def _as_owner(session: Session, table: Table) -> AbstractContextManager[None]:
-    """Functions in the query have the rights of the view's owner, not of who refreshes it."""
-    return session.settings.acting_as(session.catalog.role_by_id(table.owner))
-
-
 def _rows_of(ddl: Ddl, table: Table) -> Node:
     star: Node = {"ResTarget": {"val": {"ColumnRef": {"fields": [{"A_Star": {}}]}}}}
-    source = {"RangeVar": materialized.computed(ddl, table)}
+    source = {"RangeVar": materialized.computed(ddl.catalog, table)}
     select = {"targetList": [star], "fromClause": [source], "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}
     return {"SelectStmt": select}
 
@@ -71,7 +66,7 @@ async def _run(session: Session, prepared: Prepared, node: Node) -> Outcome:
 
 async def _fill(session: Session, ddl: Ddl, table: Table, prepared: Prepared) -> int:
     """Insert the query's rows; how many there are."""
-    insert = {"relation": materialized.computed(ddl, table), "selectStmt": _rows_of(ddl, table)}
+    insert = {"relation": materialized.computed(ddl.catalog, table), "selectStmt": _rows_of(ddl, table)}
     filled = await _run(session, prepared, {"InsertStmt": insert})
     with session.transaction().as_of_now():
         current = ddl.catalog.table_by_id(table.id)

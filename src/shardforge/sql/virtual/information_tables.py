@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.sql.bind.view_targets import is_updatable
-from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.descriptors import Role, Table, View
+from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.base import Record, all_tables, rows_of
@@ -153,14 +155,23 @@ def sequences(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("enabled_roles", INFORMATION)
 def enabled_roles(ctx: VirtualContext) -> Iterator[Record]:
-    """Every role: a superuser may take each."""
-    for role in ctx.snapshot.roles():
+    """The roles whose rights the current user has."""
+    for role in _roles_of_user(ctx):
         yield {"role_name": role.name}
+
+
+def _roles_of_user(ctx: VirtualContext) -> list[Role]:
+    access = access_of(ctx.snapshot, ctx.snapshot.role_named(ctx.settings.user))
+    return [role for role in ctx.snapshot.roles() if access is None or role.id in access.roles]
 
 
 @rows_of("applicable_roles", INFORMATION)
 def applicable_roles(ctx: VirtualContext) -> Iterator[Record]:
-    """Memberships."""
-    for role in ctx.snapshot.roles():
-        for oid in role.member_of:
-            yield {"grantee": role.name, "role_name": owner_name(ctx, oid), "is_grantable": "NO"}
+    """The memberships of the roles whose rights the current user has."""
+    for role in _roles_of_user(ctx):
+        for oid in (*role.member_of, *([DATABASE_OWNER] if role.id == ctx.snapshot.database.owner else [])):
+            yield {
+                "grantee": role.name,
+                "role_name": owner_name(ctx, oid),
+                "is_grantable": yes_no(oid in role.admin_of),
+            }
