@@ -94,7 +94,7 @@ def damage_data(cluster: ClusterProcesses, data: Path, shard: int, then: Callabl
         if reports(data) > before:
             return True
         if replaced:
-            files = (data / f"shards/shard_{shard:03d}").glob("data.*/*.sst")
+            files = (data / f"shards/shard_{shard:03d}").glob("data/*.sst")
             with suppress(FileNotFoundError):  # the next look finds what the compaction has made
                 flipped.append(max(files, key=lambda path: path.stat().st_size))
                 flip(flipped[-1])
@@ -158,7 +158,7 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
         assert cluster.verify()["complete"]
 
 
-@pytest.mark.parametrize("files", ["data.*/*.sst", "data.*/MANIFEST-*", "wal"])
+@pytest.mark.parametrize("files", ["data/*.sst", "data/MANIFEST-*", "wal"])
 def test_the_leading_node_repairs_the_catalog_and_goes_on_leading(cluster: ClusterProcesses, files: str) -> None:
     serving = cluster.serving()
     other = next(number for number in cluster.nodes if number != serving)
@@ -199,11 +199,11 @@ def test_a_start_finds_damage_in_files_of_every_kind(cluster: ClusterProcesses) 
     node = cluster.nodes[victim]
     with writers(cluster, serving):
         node.kill()
-        folders = sorted(node.data.glob("shards/shard_*"), key=lambda path: len(list(path.glob("data.*/*.sst"))))
+        folders = sorted(node.data.glob("shards/shard_*"), key=lambda path: len(list(path.glob("data/*.sst"))))
         *_, logged, cut_off, marked, described, manifest, filled = folders
-        files = [filled, next(manifest.glob("data.*/MANIFEST-*"))]
+        files = [filled, next(manifest.glob("data/MANIFEST-*"))]
         # All data files: what a compaction or its kill left over is removed unread.
-        for path in (*filled.glob("data.*/*.sst"), files[1]):
+        for path in (*filled.glob("data/*.sst"), files[1]):
             flip(path)
         files += [flip_log(logged / "wal", 0.5), flip_log(cut_off / "wal", 0.999)]
         repaired = [described / "metadata.toml", marked / "wal" / "mark"]

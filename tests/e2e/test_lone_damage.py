@@ -29,7 +29,7 @@ def test_what_is_left_can_be_read_past_damage_and_what_is_missing_is_told(tmp_pa
             for start in range(1, ROWS, 100):
                 connection.execute(insert, (start, start + 99))
         node.stop()
-        data = max(node.data.glob("shards/shard_001/data.*/*.sst"), key=lambda path: path.stat().st_size)
+        data = max(node.data.glob("shards/shard_001/data/*.sst"), key=lambda path: path.stat().st_size)
         content = bytearray(data.read_bytes())
         content[len(content) // 2] ^= 1
         data.write_bytes(content)

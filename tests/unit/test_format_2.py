@@ -18,6 +18,10 @@ from tests.inprocess import MEMORY, running_node, session_of
 WITH_PASSWORDS = replace(MEMORY.security, authentication="scram-sha-256")
 
 
+def engine_folders(folder: Path) -> list[str]:
+    return [found.name for found in folder.glob("data/shards/*/data*")]
+
+
 def check_password(node: Node) -> None:
     address = f"host=127.0.0.1 port={node.address[1]} dbname=shardforge user=clerk"
     with psycopg.connect(address, password="of data") as connection:
@@ -32,6 +36,7 @@ async def test_every_object_of_the_data_directory_is_there_and_works(tmp_path: P
         async with running_node(config) as node:
             await check_answers(session_of(node), FORMAT_2)
             await asyncio.to_thread(check_password, node)
+        assert engine_folders(tmp_path) == ["data"] * 4
 
 
 @pytest.mark.parametrize("place", ["plain", "encrypted"])

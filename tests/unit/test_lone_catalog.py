@@ -64,7 +64,7 @@ def damage(path: Path, *shares: float) -> None:
 
 def spoil_catalog(path: Path) -> None:
     """Damage all data files of the catalog's shard in many places."""
-    for file in path.glob("shards/shard_000/data.*/*.sst"):
+    for file in path.glob("shards/shard_000/data/*.sst"):
         damage(file, *(part / 20 for part in range(20)))
 
 
@@ -103,7 +103,7 @@ async def test_files_and_copy_damaged_in_different_places_have_everything(tmp_pa
     await fill(tmp_path)
     folder = tmp_path / "shards" / "shard_000"
     damage(folder / NAME, 0.3)
-    damage(max(folder.glob("data.*/*.sst"), key=lambda path: path.stat().st_size), 0.8)
+    damage(max(folder.glob("data/*.sst"), key=lambda path: path.stat().st_size), 0.8)
     async with running_node(on_disk(tmp_path)) as node:
         assert await has_everything(node)
 
@@ -126,7 +126,7 @@ async def test_definitions_that_are_lost_are_named_and_the_others_are_read(tmp_p
     await fill(tmp_path)
     folder = tmp_path / "shards" / "shard_000"
     (folder / NAME).unlink()
-    largest = max(folder.glob("data.*/*.sst"), key=lambda path: path.stat().st_size)
+    largest = max(folder.glob("data/*.sst"), key=lambda path: path.stat().st_size)
     damage(largest, 0.5)
     for _ in range(2):
         async with running_node(on_disk(tmp_path)) as node:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,11 +17,12 @@ from shardforge.shard.files import DiskFiles
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
-from shardforge.storage.engine_folders import moved
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb_checks import FileChecks
 from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.wal import RaftLog
 
 SHARD = ShardDescriptor(ShardId(1), Span(b"", b"\xff"), 1, ())
 OLD: list[Write] = [(b"k%04d" % number, b"old") for number in range(2000)]
@@ -45,23 +48,48 @@ def rows(engine: Engine) -> list[Write]:
     return list(engine.scan(b"k", b"l"))
 
 
-def test_an_engine_that_is_staged_while_another_is_renewed_has_its_own_folder(tmp_path, monkeypatch) -> None:
+def folders(directory: DataDirectory) -> list[str]:
+    return [path.name for path in directory.shard(1).path.glob("data*")]
+
+
+def test_a_renewed_engine_has_the_folder_and_the_old_one_is_still_read(tmp_path: Path) -> None:
     directory, files = opened(tmp_path)
     old, log = files.open()
-    put(old, OLD, 1)
-    old.flush()
-    staged, moved = [], shard_files.moved
-
-    def meanwhile(*arguments):
-        staged.append(files.stage())
-        moved(*arguments)
-
-    monkeypatch.setattr(shard_files, "moved", meanwhile)
+    for pairs in (OLD[:1000], OLD[1000:]):
+        put(old, pairs, 1)
+        old.flush()
     renewed = files.renew(old)
-    files.drop(staged[0])
-    assert rows(renewed) == OLD
-    assert directory.engine_folder(1)[0].exists()
-    for one in (renewed, old, log, directory):
+    put(renewed, NEW, 2)
+    renewed.flush()
+    renewed.compact(b"", b"\xff")
+    assert rows(old) == OLD
+    files.discard(old)
+    del old  # RocksDB now removes every file that it does not know, if it can
+    renewed.close()
+    log.close()
+    engine, log = files.open()
+    assert rows(engine) == sorted({**dict(OLD), **dict(NEW)}.items())
+    assert folders(directory) == ["data"]
+    for one in (engine, log, directory):
+        one.close()
+
+
+def test_a_repaired_engine_goes_on_in_the_folder_data(tmp_path: Path) -> None:
+    directory, files = opened(tmp_path)
+    engine, log = files.open()
+    put(engine, OLD, 1)
+    staged = files.stage()
+    put(staged, NEW, 1)
+    files.replace(staged, engine)
+    assert rows(engine) == OLD
+    engine.exchange(staged)
+    files.discard(staged)
+    put(engine, [(b"k9", b"later")], 2)
+    engine.flush()
+    assert folders(directory) == ["data"]
+    assert len(list(directory.shard(1).path.glob("data/*.sst"))) == 2
+    assert rows(engine) == [*NEW, (b"k9", b"later")]
+    for one in (engine, log, directory):
         one.close()
 
 
@@ -106,7 +134,7 @@ def test_a_snapshot_takes_the_place_of_an_engine_that_is_being_read(tmp_path: Pa
     engine, log = files.open()
     assert rows(engine) == [*NEW, (b"k9", b"later")]
     assert (applied_of(engine).index, log.base_index, log.last_index) == (6, 5, 6)
-    assert len(list(directory.shard(1).path.glob("data*"))) == 1
+    assert folders(directory) == ["data"]
     log.close()
     engine.close()
     directory.close()
@@ -183,9 +211,21 @@ def test_damage_of_a_snapshot_under_way_is_told(tmp_path: Path) -> None:
     directory.close()
 
 
-@pytest.mark.parametrize(("step", "wins"), [("flush", OLD), ("use_folder", OLD), ("sync", NEW), ("remove", NEW)])
+@pytest.mark.parametrize(
+    ("owner", "step", "wins"),
+    [
+        (RocksEngine, "flush", OLD),
+        (DataDirectory, "use_folder", OLD),
+        (shutil, "rmtree", NEW),
+        (shard_files, "put_in_place", NEW),
+        (Path, "replace", NEW),
+        (OsFiles, "sync_folder", NEW),
+        (RocksEngine, "exchange", NEW),
+        (RaftLog, "sync", NEW),
+    ],
+)
 def test_a_crash_amid_an_installation_leaves_one_state_whole(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, wins: list[Write]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, step: str, wins: list[Write]
 ) -> None:
     directory, files = opened(tmp_path)
     old, log = files.open()
@@ -196,15 +236,19 @@ def test_a_crash_amid_an_installation_leaves_one_state_whole(
     staged = files.stage()
     put(staged, NEW, 5)
 
-    def crash(*_: object, **__: object) -> None:
+    works = getattr(owner, step)
+
+    def crash(*arguments: Any, **options: Any) -> Any:
+        if wins is NEW and directory.read_metadata(1).installing is False:
+            return works(*arguments, **options)  # nothing is decided yet
+        if step in ("replace", "sync_folder") and not {"data", "shard_001"} & {Path(arguments[-1]).name}:
+            return works(*arguments, **options)
+        if step == "sync_folder" and len(folders(directory)) > 1:
+            return works(*arguments, **options)  # the crash comes behind the rename
         raise CrashError
 
     with monkeypatch.context() as patch:
-        owners = {"flush": type(staged), "use_folder": DataDirectory, "sync": type(log)}
-        if step in owners:
-            patch.setattr(owners[step], step, crash)
-        else:
-            patch.setattr("shardforge.shard.files.remove", crash)
+        patch.setattr(owner, step, crash)
         with pytest.raises(CrashError):
             files.install(staged, old, log)
     for one in (staged, old, log):
@@ -215,7 +259,7 @@ def test_a_crash_amid_an_installation_leaves_one_state_whole(
     engine, log = files.open()
     assert rows(engine) == wins
     assert log.last_index == applied_of(engine).index
-    assert len(list(directory.shard(1).path.glob("data*"))) == 1
+    assert folders(directory) == ["data"]
     engine.close()
     log.close()
     directory.close()
@@ -230,20 +274,20 @@ def test_an_installation_that_format_1_began_is_finished(tmp_path: Path) -> None
     put(staged, NEW, 5)
     for one in (staged, old, log):
         one.close()
-    (folder / "data.1").rename(folder / "data")
-    (folder / "data.2").rename(folder / "data.ready")
+    next(folder.glob("data.*")).rename(folder / "data.ready")
     lines = (folder / "metadata.toml").read_text().splitlines()
     kept = [line for line in lines if not line.startswith(("data", "installing", "format_version"))]
     (folder / "metadata.toml").write_text("\n".join(["format_version = 1", *kept]))
     engine, log = files.open()
     assert rows(engine) == NEW
     assert log.base_index == 5
+    assert folders(directory) == ["data"]
     engine.close()
     log.close()
     directory.close()
 
 
-@pytest.mark.parametrize("pattern", ["data.*/*.sst", "wal/*.log"])
+@pytest.mark.parametrize("pattern", ["data/*.sst", "wal/*.log"])
 def test_checks_find_a_flipped_byte_in_any_file(tmp_path: Path, pattern: str) -> None:
     directory, files = opened(tmp_path)
     engine, log = files.open()
@@ -289,23 +333,9 @@ def test_files_that_are_compacted_during_a_check_are_no_damage(tmp_path: Path) -
     assert engine.damage is None
     assert isinstance(engine, RocksEngine)
     live = engine._database.live_files()[0]["name"]
-    assert not engine._is_lost(live, "Corruption: Can't access /999999.sst: IO error: No such file or directory")
-    assert engine._is_lost(live, f"Corruption: block checksum mismatch in data.1{live}")
+    checked = FileChecks(engine._database, engine.path, lambda error: DamageError(str(error)))
+    assert not checked.is_lost(live, "Corruption: Can't access /999999.sst: IO error: No such file or directory")
+    assert checked.is_lost(live, f"Corruption: block checksum mismatch in data{live}")
     engine.close()
     log.close()
     directory.close()
-
-
-def test_a_folder_is_moved_while_obsolete_files_are_removed_from_it(tmp_path: Path) -> None:
-    source = tmp_path / "data.1"
-    source.mkdir()
-    for name in ("CURRENT", "000004.log"):
-        (source / name).write_bytes(b"x")
-
-    class Purged(OsFiles):
-        def read(self, path: Path) -> bytes:
-            (source / "000004.log").unlink(missing_ok=True)
-            return super().read(path)
-
-    moved(Purged(), source, tmp_path / "data.2")
-    assert [file.name for file in (tmp_path / "data.2").iterdir()] == ["CURRENT"]

@@ -29,7 +29,7 @@ from tests.inprocess import MEMORY, failure, run, running_node, session_of
 
 SHARD = ShardId(1)
 KEYS = [b"h\x00\x00%03d" % number for number in range(40)]
-MANIFEST, DATA = "data.*/MANIFEST-*", "data.*/*.sst"
+MANIFEST, DATA = "data/MANIFEST-*", "data/*.sst"
 SHORT_LOG = replace(Config(), raft=replace(Config().raft, snapshot_interval_entries=5, max_log_entries=10))
 
 
@@ -86,7 +86,7 @@ def flip(path: Path, at: int) -> None:
 
 def manifest_of(shard: Path) -> Path:
     """The one that counts: an older one may still be there."""
-    current = next(shard.glob("data.*/CURRENT"))
+    current = next(shard.glob("data/CURRENT"))
     return current.with_name(current.read_text().strip())
 
 
@@ -99,7 +99,7 @@ def flip_text(data: Path, text: bytes) -> None:
 ROWS = [b"row " + key for key in KEYS]
 
 
-@pytest.mark.parametrize(("pattern", "at"), [(MANIFEST, 100), (DATA, -3), ("data.*/CURRENT", 2)])
+@pytest.mark.parametrize(("pattern", "at"), [(MANIFEST, 100), (DATA, -3), ("data/CURRENT", 2)])
 async def test_data_files_are_made_anew_from_a_whole_log(tmp_path: Path, pattern: str, at: int) -> None:
     shard = await fill(tmp_path)
     for file in shard.glob(pattern):

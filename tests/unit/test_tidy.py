@@ -19,6 +19,7 @@ LINES_MAX = 600
 DOORS = {
     "greenlet": {"adapters/pacing.py", "adapters/stacks.py"},
     "rocksdict": {
+        "storage/rocksdb_checks.py",
         "storage/rocksdb_errors.py",
         "storage/rocksdb_memory.py",
         "storage/rocksdb_options.py",

@@ -2,7 +2,7 @@
 
 On disk a snapshot is staged in a folder of its own and becomes the shard's in three steps, of which the first decides:
 
-    data.2/ is durable and named by metadata.toml  ->  the log begins anew behind it  ->  data.1/ is removed
+    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log begins anew behind it
 
 A crash after the first is finished by the next `open`; one before it leaves nothing. Readers of the old engine go on
 with the files that they have open.
@@ -28,8 +28,8 @@ from shardforge.shard.remains import open_remains
 from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Compression, Engine
-from shardforge.storage.engine_folders import claimed_folder, give, moved, remove, remove_others, was_given
+from shardforge.storage.engine import Compression, Engine, EngineError
+from shardforge.storage.engine_folders import FIRST_FOLDER, new_folder, put_in_place, remove, remove_others
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
@@ -96,7 +96,7 @@ class ShardFiles(Protocol):
         ...
 
     def discard(self, damaged: Engine) -> None:
-        """Close an engine that another one has replaced, and remove its files."""
+        """Close an engine that another one has replaced."""
         ...
 
     def tell(self, repaired: str) -> None:
@@ -241,35 +241,36 @@ class DiskFiles:
         self._compression = compression
         self._files = OsFiles()
         self._note = self._folder.path / KEPT
+        self._chosen: Engine | None = None
+        """The staged engine that metadata.toml named last: its folder must stay."""
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
-        path, installing = self._directory.engine_folder(self._shard)
+        path, installing = self._data_folder()
         log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal, SEGMENT_SIZE))
         if log.repaired:
             self._directory.repaired.append(log.repaired)
         try:
-            if was_given(path):
-                path = self._moved(path)
             engine = self._engine(path)
             if installing:
-                self._follow(log, engine, path)
-            remove_others(self._folder.path, path)
+                self._follow(log, engine)
+            remove_others(self._folder.path)
         except BaseException:
             log.close()
             raise
         return engine, log
 
     def renew(self, engine: Engine) -> Engine:
-        """An engine over a copy of the folder, as the other one may still have readers."""
+        """Another engine in the same folder. The first one is only read from now on."""
         assert isinstance(engine, RocksEngine)
-        renewed = self._engine(self._moved(engine.path), damaged=True)
+        engine.retire()
+        renewed = self._engine(engine.path, damaged=True)
         renewed.damage = engine.damage
         return renewed
 
     def stage(self) -> Engine:
         """An empty engine in a folder of its own."""
-        return self._engine(claimed_folder(self._folder.path))
+        return self._engine(new_folder(self._folder.path))
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine and its folder."""
@@ -278,38 +279,52 @@ class DiskFiles:
             what = f"shard {self._shard}: a copy on its way here was damaged, and is fetched again"
             self._directory.repaired.append(f"{what}: {staged.damage.message}")
         staged.close()
-        remove(staged.path)
+        if staged is not self._chosen:
+            remove(staged.path)
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
-        """Name its folder in metadata.toml. The damaged files are kept for people, up to a limit."""
-        assert isinstance(staged, RocksEngine)
-        assert isinstance(damaged, RocksEngine)
-        staged.flush()
-        self._directory.keep_damaged(self._shard, damaged.path, str(damaged.damage))
-        self._directory.use_folder(staged.path)
+        """Make the staged engine's folder `data`."""
+        self._promote(staged, damaged, installing=False)
 
     def discard(self, damaged: Engine) -> None:
         """Readers go on with the files that they have open, or ask again."""
-        assert isinstance(damaged, RocksEngine)
         damaged.close()
-        remove(damaged.path)
 
     def tell(self, repaired: str) -> None:
         """The node's log, `cluster status` and the events have it."""
         self._directory.repaired.append(f"shard {self._shard}: {repaired}")
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Make the staged engine the shard's. Damaged files are kept for people, up to a limit."""
+        """Make the staged engine the shard's."""
+        self._promote(staged, old, installing=True)
+        self._follow(log, staged)
+        old.close()
+        return staged
+
+    def _promote(self, staged: Engine, old: Engine, *, installing: bool) -> None:
+        """Put a staged engine's files in the old one's place; again, after a full disk has stopped it.
+
+        Damaged files are kept for people, up to a limit.
+        """
         assert isinstance(staged, RocksEngine)
         assert isinstance(old, RocksEngine)
-        staged.flush()
-        if old.damage is not None:
-            self._directory.keep_damaged(self._shard, old.path, str(old.damage))
-        self._directory.use_folder(staged.path, installing=True)
-        self._follow(log, staged, staged.path)
-        old.close()
-        remove(old.path)
-        return staged
+        if staged is not self._chosen:
+            staged.flush()
+            if old.damage is not None:
+                self._directory.keep_damaged(self._shard, old.path, str(old.damage))
+            self._directory.use_folder(staged.path, installing=installing)
+            self._chosen = staged
+        old.retire()
+        try:
+            self._move_in(staged)
+        except DamageError as error:  # the old files are gone, so the replica cannot go on with them
+            raise EngineError(f"could not open the new data of shard {self._shard}: {error.message}") from error
+
+    def _move_in(self, engine: RocksEngine) -> None:
+        """Let the engine whose folder metadata.toml names go on in `data`. Nobody reads it yet."""
+        engine.close()
+        path, _ = self._data_folder()
+        engine.exchange(self._engine(path))
 
     def open_remains(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
         """Open what is left, and note what is not.
@@ -318,14 +333,16 @@ class DiskFiles:
         """
         if self._directory.identity.members != (node,):
             return self.open()
-        path, _ = self._directory.engine_folder(self._shard)
-        if was_given(path):
-            path = self._moved(path)
+        path, _ = self._data_folder()
         remains = open_remains(self._directory, path, shard, node, self._engine, wall_us)
         _, _, damage, commits, writes = remains
         if damage or (commits and shard.id != META_SHARD):
             self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
-        return remains.engine, remains.log
+        engine = remains.engine
+        assert isinstance(engine, RocksEngine)
+        if engine.path.name != FIRST_FOLDER:  # it was made anew
+            self._move_in(engine)
+        return engine, remains.log
 
     @property
     def alone(self) -> bool:
@@ -400,21 +417,21 @@ class DiskFiles:
         self._directory.place_shard(child.id)
         return DiskFiles(self._directory, child.id, self._memory, self._compression)
 
-    def _follow(self, log: ShardLog, engine: Engine, path: Path) -> None:
+    def _data_folder(self) -> tuple[Path, bool]:
+        """The folder `data`, with the files that metadata.toml names; and whether the log may not begin behind them."""
+        named, installing = self._directory.engine_folder(self._shard)
+        data = named.with_name(FIRST_FOLDER)
+        if named != data:
+            put_in_place(self._files, named)
+            self._directory.use_folder(data, installing=installing)
+        return data, installing
+
+    def _follow(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
         _begin_anew(log, engine)
-        self._directory.use_folder(path)
+        self._directory.use_folder(self._folder.path / FIRST_FOLDER)
 
-    def _moved(self, path: Path) -> Path:
-        """Another folder with the same files, as readers may still keep the engine alive that had this one."""
-        folder = claimed_folder(self._folder.path)
-        moved(self._files, path, folder)
-        _, installing = self._directory.engine_folder(self._shard)
-        self._directory.use_folder(folder, installing=installing)
-        return folder
-
-    def _engine(self, path: Path, damaged: bool = False) -> Engine:
-        give(path)
+    def _engine(self, path: Path, damaged: bool = False) -> RocksEngine:
         return RocksEngine(path, self._memory, self._compression, damaged=damaged or self.kept is not None)
 
 

@@ -1,56 +1,62 @@
-"""The folders of one shard's engine: `data.1`, `data.2` and so on, of which metadata.toml names the one that counts.
+"""The folders of one shard's engine: `data`, and `data.1`, `data.2` and so on while another engine is being made.
 
-RocksDB finds its files by path until its last reader has gone. An open cursor keeps it alive long after the engine was
-closed. So no path is given to RocksDB twice in one process. Format 1 had one folder, `data`.
+    data.7/ is durable  ->  metadata.toml names it  ->  data/ is removed  ->  data.7/ becomes data/
+
+The second step decides, and a start finishes the others. The first releases of format 2 kept the numbered names, so
+their folders get the name `data` in the same way.
+
+RocksDB finds and removes files by path for as long as an instance has readers, which an open cursor may be long after
+the engine was closed. So each instance gets a path of its own that leads through an empty folder, its *anchor*:
+`data/open.3/..`. Once the anchor is removed, the instance reaches only the files that it has open.
 """
 
 from __future__ import annotations
 
-import os
+import re
 import shutil
-import threading
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.storage.files import Files, write_whole
+from shardforge.storage.files import Files
 
 FIRST_FOLDER: Final = "data"
-"""What format 1 called it, where metadata.toml names none."""
 _READY: Final = "data.ready"
 """In format 1: a snapshot that was about to replace `data`."""
-_UNSHARED: Final = ("LOCK", "LOG", "IDENTITY")
-"""What RocksDB makes anew."""
+_ANCHOR: Final = "open"
+_DETOUR: Final = re.compile(rf"/{_ANCHOR}\.\d+/\.\.")
 
-_given: set[Path] = set()
-"""The folders that this process has given to an engine."""
-_claiming: Final = threading.Lock()
+_numbers: Final = count(1)
+"""No name is given twice in one process."""
 
 
 def new_folder(shard: Path) -> Path:
-    """Where another engine of the shard can be: nothing is there, and no engine of this process was."""
-    numbers = count(1)
-    while (path := shard / f"{FIRST_FOLDER}.{next(numbers)}") in _given or path.exists():
+    """A free name for the folder of another engine of the shard."""
+    while (path := shard / f"{FIRST_FOLDER}.{next(_numbers)}").exists():
         pass
     return path
 
 
-def claimed_folder(shard: Path) -> Path:
-    """The same for a replica that runs: two threads may each make an engine for it at the same moment."""
-    with _claiming:
-        path = new_folder(shard)
-        give(path)
-    return path
+def new_anchor(folder: Path) -> Path:
+    """Make the anchor for an instance of RocksDB, and the folder if need be. Earlier instances lose their anchors."""
+    for earlier in folder.glob(f"{_ANCHOR}.*"):
+        remove_anchor(earlier)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    anchor = folder / f"{_ANCHOR}.{next(_numbers)}"
+    anchor.mkdir(mode=0o700)
+    return anchor
 
 
-def give(path: Path) -> None:
-    """An engine is about to have the folder."""
-    _given.add(path)
+def remove_anchor(anchor: Path) -> None:
+    """Cut an instance off from its folder."""
+    with suppress(FileNotFoundError):  # it went with the folder, or another instance has opened that
+        anchor.rmdir()
 
 
-def was_given(path: Path) -> bool:
-    """Whether an engine of this process had the folder, and may still have readers."""
-    return path in _given
+def without_anchors(text: str) -> str:
+    """A message of RocksDB with the files' plain paths."""
+    return _DETOUR.sub("", text)
 
 
 def interrupted(shard: Path) -> str | None:
@@ -58,30 +64,19 @@ def interrupted(shard: Path) -> str | None:
     return _READY if (shard / _READY).exists() else None
 
 
-def moved(files: Files, source: Path, target: Path) -> None:
-    """Make `target` the engine's folder, durably, from one whose engine is closed, but may still have readers.
-
-    RocksDB never changes a finished SST file, so a second name does; the others are small and copied.
-    """
-    target.mkdir(mode=0o700)
-    for file in source.iterdir():
-        try:
-            if file.suffix == ".sst":
-                os.link(file, target / file.name)
-            elif not file.name.startswith(_UNSHARED):
-                write_whole(files, target / file.name, files.read(file))
-        except FileNotFoundError:
-            if file.exists():  # else it is obsolete: RocksDB removes such files as long as the engine has readers
-                raise
-    files.sync_folder(target)
-    files.sync_folder(target.parent)
+def put_in_place(files: Files, folder: Path) -> None:
+    """Give the name `data` to the folder that metadata.toml names, durably. A folder that is gone has it already."""
+    if folder.exists():
+        with suppress(FileNotFoundError):
+            shutil.rmtree(folder.with_name(FIRST_FOLDER))
+        files.rename(folder, folder.with_name(FIRST_FOLDER))
+    files.sync_folder(folder.parent)
 
 
-def remove_others(shard: Path, kept: Path) -> None:
-    """Remove what stops and crashes left beside the folder that counts."""
-    for path in shard.glob(f"{FIRST_FOLDER}*"):
-        if path != kept:
-            shutil.rmtree(path)
+def remove_others(shard: Path) -> None:
+    """Remove the folders that stops and crashes left beside `data`."""
+    for path in shard.glob(f"{FIRST_FOLDER}.*"):
+        shutil.rmtree(path)
 
 
 def remove(path: Path) -> None:

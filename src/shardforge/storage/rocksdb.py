@@ -32,9 +32,10 @@ import rocksdict
 from shardforge import copies
 from shardforge.errors import StorageError
 from shardforge.storage import rocksdb_waits
-from shardforge.storage.checks import Check, reading
+from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineClosedError, Pair, Write
+from shardforge.storage.engine_folders import new_anchor, remove_anchor
 from shardforge.storage.files import FULL_SYNC, NoSpaceError, OsFiles
 from shardforge.storage.large_values import (
     AHEAD,
@@ -51,9 +52,10 @@ from shardforge.storage.large_values import (
     resolved,
     stub_in_steps,
 )
-from shardforge.storage.rocksdb_errors import failure, is_about_list
+from shardforge.storage.rocksdb_checks import FileChecks
+from shardforge.storage.rocksdb_errors import failure
 from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_options import OPEN_FILES_MAX, PROPERTIES, options_of, until
+from shardforge.storage.rocksdb_options import PROPERTIES, options_of, until
 from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, CHUNK_MIN, RocksSnapshot, some, taken
 from shardforge.storage.rocksdb_sparse import SparseScans
 from shardforge.storage.sorted_files import link_table
@@ -77,6 +79,7 @@ class RocksEngine:
     """
 
     __slots__ = (
+        "_anchor",
         "_brief",
         "_cleared",
         "_cursors",
@@ -86,6 +89,7 @@ class RocksEngine:
         "_get",
         "_large",
         "_options",
+        "_retired",
         "_shared",
         "_trying",
         "_unlogged",
@@ -107,8 +111,9 @@ class RocksEngine:
         if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # else RocksDB begins anew, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
         try:
+            self._anchor = new_anchor(path)
             # Without the second mention an existing database gets the options of its first day, and a small cache.
-            self._database = rocksdict.Rdict(str(path), self._options, {"default": self._options})
+            self._database = rocksdict.Rdict(f"{self._anchor}/..", self._options, {"default": self._options})
         except Exception as error:
             raise failure(error, f"open {path}") from error
         self._get: Any = self._database.get  # one attribute look-up less on the hottest call
@@ -125,6 +130,7 @@ class RocksEngine:
         self._cleared = 0
         """How many spans were removed, and how many of them before the last flush began."""
         self._flushed = 0
+        self._retired = False
         self._errors = 0
         """How many failures in the background are known to be over."""
         self._large = LargeValues((), (), whole=False)
@@ -143,6 +149,8 @@ class RocksEngine:
         if replaced and isinstance(found, EngineClosedError):
             return DamageError("data was damaged, and has been made anew since")
         if self.damage is None and isinstance(found, DamageError) and not replaced:
+            if self._retired:  # it cannot open its files any more
+                return EngineClosedError()
             self.damage = DamageError(found.message)  # one that is raised holds iterators, and with them the files
         return found
 
@@ -494,71 +502,33 @@ class RocksEngine:
         """Compact no more: RocksDB takes no writes after it met damage in a compaction."""
         self._database.set_options({"disable_auto_compactions": "true"})
 
+    def retire(self) -> None:
+        """Change no file any more, so that another engine can open the folder. Reads go on. Blocks."""
+        if not self._retired:
+            rocksdb_waits.stop_background(self._database)
+            for file in self._database.live_files():  # it can read only the files that it has open
+                self._iterator(self._brief).seek(file["start_key"])
+            self._retired = True
+            remove_anchor(self._anchor)
+
     def exchange(self, other: RocksEngine) -> None:
         """Go on with the database of another engine, which has this one's then."""
         self.path, other.path = other.path, self.path
+        self._anchor, other._anchor = other._anchor, self._anchor
+        self._retired, other._retired = other._retired, self._retired
         self._database, other._database = other._database, self._database
         self._get, other._get = other._get, self._get
         self._large, other._large = other._large, self._large
         self.damage, other.damage = other.damage, self.damage
         self._cleared, self._flushed, self._errors = other._cleared, other._flushed, other._errors
         self._cursors, other._cursors = [], []
+        for engine in (self, other):
+            self._shared.remove(engine) if engine._get is _closed_get else self._shared.add(engine)
 
     def checks(self) -> Iterator[Check]:
-        """The list of files, then each file as it is, and then its pairs, whose blocks have checksums."""
-        yield self._check_list
-        for file in self._database.live_files():
-            yield reading(self.path / file["name"].lstrip("/"))
-            yield self._check_of(file["name"], file["start_key"], file["end_key"])
-
-    def _is_lost(self, name: str, said: str) -> bool:
-        """Whether an error of another instance is about a file that still counts, and not one that is gone for good."""
-        if name not in said:
-            return False
-        gone = not (self.path / name.lstrip("/")).exists()
-        live = any(file["name"] == name for file in self._database.live_files())
-        return live and (gone or "No such file" not in said)
-
-    def _view(self) -> rocksdict.Rdict:
-        """An instance of its own, which has nothing in its cache yet, and reads only."""
-        options = rocksdict.Options(raw_mode=True)
-        options.set_max_open_files(OPEN_FILES_MAX)
-        return rocksdict.Rdict(str(self.path), options, {"default": options}, rocksdict.AccessType.read_only())
-
-    def _check_list(self, _: int) -> tuple[int, bool]:
-        """Read MANIFEST and CURRENT, which RocksDB itself reads only when it opens."""
+        """See `Engine`."""
         database = self._database
-        try:
-            self._view().close()
-        except Exception as error:
-            if is_about_list(error):
-                raise self._failure(error, "read data", database) from error
-        return 0, False
-
-    def _check_of(self, name: str, start: bytes, last: bytes) -> Check:
-        """The check of one file's span."""
-        end = last + b"\x00"
-        cursor: Any = None
-
-        def check(size: int) -> tuple[int, bool]:
-            nonlocal cursor
-            try:
-                if cursor is None:
-                    cursor = self._view().iter(until(end))
-                    cursor.seek(start)
-                while size > 0 and cursor.valid():
-                    size -= len(cursor.key()) + len(cursor.value())
-                    cursor.next()
-                more = cursor.valid()
-                if not more:
-                    cursor.status()
-            except Exception as error:
-                if self._is_lost(name, str(error)):
-                    raise self._failure(error, "read data") from error
-                more = False  # files were compacted meanwhile: the next round reads what they became
-            return 0, more  # the bytes were counted when the file was read
-
-        return check
+        return iter(FileChecks(database, self.path, lambda error: self._failure(error, "read data", database)))
 
     def approximate_size(self) -> int:
         """Bytes of SST files and memtables."""
@@ -590,3 +560,4 @@ class RocksEngine:
         self._cursors = []
         self._shared.remove(self)
         rocksdb_waits.close(self._database)
+        remove_anchor(self._anchor)

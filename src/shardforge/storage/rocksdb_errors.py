@@ -10,6 +10,7 @@ import rocksdict
 from shardforge.errors import StorageError
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError
+from shardforge.storage.engine_folders import without_anchors
 from shardforge.storage.files import NoSpaceError
 
 _UNREADABLE: Final = re.compile(
@@ -29,7 +30,7 @@ def is_about_list(error: Exception) -> bool:
 
 def failure(error: Exception, doing: str) -> StorageError:
     """rocksdict raises bare Exceptions whose text begins with RocksDB's status."""
-    text = str(error)
+    text = without_anchors(str(error))
     if isinstance(error, rocksdict.DbClosedError) or text == _CLOSING:
         return EngineClosedError()
     if "Corruption" in text or _UNREADABLE.search(text):

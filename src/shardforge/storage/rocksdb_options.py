@@ -71,6 +71,7 @@ def options_of(
     options.set_compression_type(_compression(compression))
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_max_open_files(OPEN_FILES_MAX)
+    options.set_table_cache_num_shard_bits(1)  # in the default 64 parts, a file is closed when five fall into one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
     options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)

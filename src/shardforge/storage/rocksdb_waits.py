@@ -42,13 +42,18 @@ def link(database: rocksdict.Rdict, path: Path) -> None:
         database.ingest_external_file([str(path)], options)
 
 
-def close(database: rocksdict.Rdict) -> None:
-    """Flush and close. If readers keep the instance alive, it may still remove obsolete files. Blocks."""
+def stop_background(database: rocksdict.Rdict) -> None:
+    """Flush, and end the instance's flushes and compactions for good. Blocks."""
     with contextlib.suppress(Exception):  # the shard's log has what could not be flushed
         database.flush(wait=True)
     database.cancel_all_background(False)
     figure = database.property_int_value
     while figure("rocksdb.num-running-compactions") or figure("rocksdb.num-running-flushes"):
         time.sleep(_POLL_SECONDS)
+
+
+def close(database: rocksdict.Rdict) -> None:
+    """Flush and close. If readers keep the instance alive, it may still remove obsolete files. Blocks."""
+    stop_background(database)
     with contextlib.suppress(Exception):  # it is closed, and says that it could not flush again
         database.close()

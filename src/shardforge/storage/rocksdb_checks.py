@@ -1,0 +1,78 @@
+"""Checks that read all files of a RocksDB instance, through read-only instances whose caches are empty."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import rocksdict
+
+from shardforge.errors import StorageError
+from shardforge.storage.checks import Check, reading
+from shardforge.storage.rocksdb_errors import is_about_list
+from shardforge.storage.rocksdb_options import OPEN_FILES_MAX, until
+
+
+class FileChecks:
+    """The checks of one instance."""
+
+    def __init__(self, database: rocksdict.Rdict, folder: Path, failure: Callable[[Exception], StorageError]) -> None:
+        """`failure` notes an error of RocksDB, and returns the one to raise."""
+        self._database = database
+        self._folder = folder
+        self._failure = failure
+
+    def __iter__(self) -> Iterator[Check]:
+        """The list of files, then each file as it is, and then its pairs, whose blocks have checksums."""
+        yield self._check_list
+        for file in self._database.live_files():
+            yield reading(self._folder / file["name"].lstrip("/"))
+            yield self._check_of(file["name"], file["start_key"], file["end_key"])
+
+    def is_lost(self, name: str, said: str) -> bool:
+        """Whether an error of another instance is about a file that still counts, and not one that is gone for good."""
+        if name not in said:
+            return False
+        gone = not (self._folder / name.lstrip("/")).exists()
+        live = any(file["name"] == name for file in self._database.live_files())
+        return live and (gone or "No such file" not in said)
+
+    def _view(self) -> rocksdict.Rdict:
+        options = rocksdict.Options(raw_mode=True)
+        options.set_max_open_files(OPEN_FILES_MAX)
+        return rocksdict.Rdict(str(self._folder), options, {"default": options}, rocksdict.AccessType.read_only())
+
+    def _check_list(self, _: int) -> tuple[int, bool]:
+        """Read MANIFEST and CURRENT, which RocksDB itself reads only when it opens."""
+        try:
+            self._view().close()
+        except Exception as error:
+            if is_about_list(error):
+                raise self._failure(error) from error
+        return 0, False
+
+    def _check_of(self, name: str, start: bytes, last: bytes) -> Check:
+        """The check of one file's span."""
+        end = last + b"\x00"
+        cursor: Any = None
+
+        def check(size: int) -> tuple[int, bool]:
+            nonlocal cursor
+            try:
+                if cursor is None:
+                    cursor = self._view().iter(until(end))
+                    cursor.seek(start)
+                while size > 0 and cursor.valid():
+                    size -= len(cursor.key()) + len(cursor.value())
+                    cursor.next()
+                more = cursor.valid()
+                if not more:
+                    cursor.status()
+            except Exception as error:
+                if self.is_lost(name, str(error)):
+                    raise self._failure(error) from error
+                more = False  # files were compacted meanwhile: the next round reads what they became
+            return 0, more  # the bytes were counted when the file was read
+
+        return check
