@@ -6,7 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
+from tests.peers import until
 
 
 @asynccontextmanager
@@ -44,3 +46,17 @@ async def test_a_change_leaves_the_child_of_another_session_alone(change, left):
         await run(first, change)
         assert await run(first, "SELECT * FROM child") == left
         assert await run(second, "SELECT * FROM child") == [(2, 2)]
+
+
+async def test_temporary_tables_of_an_ordinary_role_are_discarded_and_go_with_its_session():
+    async with running_node() as node:
+        admin = session_of(node)
+        await run(admin, "CREATE ROLE worker LOGIN")
+        worker = Session(node.instance, user="worker", database="shardforge")
+        for ending in ("DISCARD TEMP", "DISCARD ALL"):
+            await run(worker, "CREATE TEMP TABLE scratch (a int)")
+            await run(worker, ending)
+        await run(worker, "CREATE TEMP TABLE scratch (a int)")
+        await worker.close()
+        await until(lambda: all(table.name != "scratch" for table in admin.catalog.tables()))
+        await run(admin, "DROP ROLE worker")

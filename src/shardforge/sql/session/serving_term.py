@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +19,6 @@ from shardforge.ids import META_SHARD, Timestamp
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
 from shardforge.sql.bulk.workers import Workers
-from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columns.copy import ColumnarCopy
 from shardforge.sql.columns.queries import ColumnarQueries
@@ -156,10 +154,7 @@ class ServingTerm:
         await claims.call_roll(answers)
         while claims.orphans and not claims.ended and META_SHARD not in self.store.coordinator.frozen:
             _, (database, schema) = claims.orphans.popitem()
-            if instance.catalog.database_named(database) is not None:
-                owner = instance.catalog.current(database).role_by_id(SUPERUSER)
-                assert owner is not None, "the first role cannot be dropped"
-                await drop_left(instance, partial(Session, instance, user=owner.name, database=database), schema.name)
+            await drop_left(instance, Session, database, schema.name)
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""

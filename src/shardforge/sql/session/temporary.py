@@ -7,11 +7,10 @@ is dropped after the roll call, unless they have claimed it (`claims`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.turns import paced
 
@@ -46,7 +45,8 @@ async def discard(session: Session) -> None:
     name = schema_of(session)
     if name:
         notices = len(session.notices)
-        await session.execute(f"DROP SCHEMA {name} CASCADE")
+        with session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # the schema's owner
+            await session.execute(f"DROP SCHEMA {name} CASCADE")
         del session.notices[notices:]  # of what went with it
 
 
@@ -54,15 +54,18 @@ def leave(session: Session) -> None:
     """Let somebody drop the temporary objects of a session that has ended."""
     name = schema_of(session)
     if name and not session.instance.claims.ended:
-        successor = partial(type(session), session.instance, user=session.user, database=session.database)
-        session.instance.spawn(drop_left(session.instance, successor, name))
+        session.instance.spawn(drop_left(session.instance, type(session), session.database, name))
 
 
-async def drop_left(instance: Instance, begin: Callable[[], Session], name: str) -> None:
-    """Drop the schema of a session that has ended, in another one: its settings might forbid that."""
+async def drop_left(instance: Instance, kind: type[Session], database: str, name: str) -> None:
+    """Drop the schema of a session that has ended, in a new session of its owner, the first superuser."""
     failure: DatabaseError | None = None
     for _ in range(TRIES):
-        session = begin()
+        if instance.catalog.database_named(database) is None:
+            return  # it is gone, with all that was in it
+        owner = instance.catalog.current(database).role_by_id(SUPERUSER)
+        assert owner is not None, "the first role cannot be dropped"
+        session = kind(instance, user=owner.name, database=database)
         try:
             await paced(session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE"))
         except DatabaseError as error:
@@ -71,8 +74,6 @@ async def drop_left(instance: Instance, begin: Callable[[], Session], name: str)
             return
         finally:
             await session.close()
-        if instance.catalog.database_named(session.database) is None:
-            return  # and all that was in it
         if instance.claims.ended:
             return  # a commit that is cancelled ends with 40003; the next leader drops what is left
         await instance.clock.sleep(PAUSE_SECONDS)
