@@ -201,6 +201,8 @@ def _is_stored(item: RangeItem) -> bool:
 
 def _system_of(scope: Scope, home: Scope, item: RangeItem, name: str, location: int | None) -> Expression:
     attnum, type_oid = SYSTEM_COLUMNS[name]
+    if item.table is not None:
+        scope.shared.env.needs.system_column(item.table.id, attnum)
     if isinstance(item, RowItem):
         return _of_row(scope, home, item, name, location)
     if attnum != -6 and isinstance(item, VirtualItem):

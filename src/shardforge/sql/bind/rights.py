@@ -58,6 +58,11 @@ class Needs:
         if oid > 0 < attnum and not self._off:
             self._relations.setdefault((self.role, oid, right), set()).add(attnum)
 
+    def system_column(self, oid: int, attnum: int) -> None:
+        """SELECT on the whole table: `xmin` and `ctid` are made of columns that the role may not be allowed to read."""
+        if oid > 0 and not self._off:
+            self._relations.setdefault((self.role, oid, "r"), set()).add(attnum)
+
     def catalog_table(self, found: VirtualTable) -> None:
         """SELECT on a catalog table."""
         if found.name in FOR_SUPERUSERS and not self._off:
