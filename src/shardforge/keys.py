@@ -584,6 +584,11 @@ def colocated_boundary(hash16: int) -> bytes:
     return b"g" + hash16.to_bytes(2, "big")
 
 
+def without_values(key: bytes) -> bytes:
+    """The beginning of a key that tells nothing of its row: its kind, and its hash or its table and index."""
+    return key[: {b"g": 3, b"h": 11, b"r": 9}.get(key[:1], 1)]
+
+
 def prefix_end(key: bytes) -> bytes:
     """The smallest key greater than every key that begins with `key`."""
     trimmed = key.rstrip(b"\xff")

@@ -9,21 +9,22 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardforge.storage.layout import DataDirectory
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.waiting import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-RELEASE = "d327bbb"
 ROWS = 12_000
 LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(50_000))
 """More than one entry of the log takes."""
 
 
-@pytest.fixture
-def released(tmp_path: Path) -> Path:
-    """The source of the release."""
+@pytest.fixture(params=["d327bbb", "8de1cde7"])
+def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
+    """The source of a release."""
     archive = subprocess.run(
-        ["git", "archive", RELEASE, "src"], cwd=Path(__file__).parents[2], capture_output=True, check=False
+        ["git", "archive", request.param, "src"], cwd=Path(__file__).parents[2], capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip("this is no clone with the whole history")
@@ -44,10 +45,13 @@ def check(connection: psycopg.Connection, stage: int) -> None:
     assert connection.execute(f"SELECT s, a FROM t{stage} WHERE id = 0").fetchone() == (LARGE, [None, *range(ROWS)])
 
 
-def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path) -> None:
+def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)})
     try:
         cluster.grow(3)
+        monkeypatch.setenv("PGPASSWORD", "a good one")
+        with cluster.connect() as connection:
+            connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'")
         for stage in range(4):
             if stage:
                 node = cluster.nodes[stage]
@@ -60,5 +64,14 @@ def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path) -> None:
                 for earlier in range(stage + 1):
                     check(connection, earlier)
         cluster.verify()
+        until(lambda: all(DataDirectory.key_in(node.data)[1] for node in cluster.nodes.values()))
+        assert len({DataDirectory.key_in(node.data) for node in cluster.nodes.values()}) == 1
+        for node in cluster.nodes.values():
+            node.kill()
+            node.start()
+            cluster.settle()
+        assert [node["alive"] for node in cluster.status()["nodes"]] == [True] * 3
+        with pytest.raises(AssertionError, match="needs the cluster key"):
+            cluster.add()
     finally:
         cluster.kill()

@@ -11,8 +11,10 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.cluster.key import ClusterKey
 from shardforge.errors import TransactionError
 from shardforge.ids import INFINITY
+from shardforge.node.keyring import Keyring
 from shardforge.shard import replica
 from shardforge.shard.command import Forget, Outcome
 from shardforge.shard.files import MemoryFiles
@@ -34,8 +36,14 @@ INTENTS_SECONDS = 0.3
 RUN, EXTEND, PUBLISH = CommitProcess.run, CommitProcess._extend_commit, Instance.publish
 VALIDATE, RESOLVE = CommitProcess._validate_whole, CommitProcess._resolve
 DECIDED, FORK = CommitProcess._decided, MemoryFiles.fork
+GIVE = Keyring._give_to_all
 DECISIONS: list[asyncio.Future[bytes]] = []
 DRAWN: dict[CommitProcess, int] = {}
+
+
+async def _given_to_nobody_first(keyring: Keyring, key: ClusterKey, *others: Any) -> None:
+    if key.required:
+        await GIVE(keyring, key, *others)
 
 
 def _whatever_is_applied(coordinator: Coordinator, key: bytes) -> Any:
@@ -170,6 +178,11 @@ BROKEN: dict[str, tuple[int, dict[str, Any], list[Any]]] = {
         6,
         {"workload": "families", "faults": ()},
         [patch.object(foreign_keys._Incoming, "_newest", _none)],
+    ),
+    "the cluster key is required before all members hold it": (
+        0,
+        {"workload": "bank", "faults": ()},
+        [patch.object(Keyring, "_give_to_all", _given_to_nobody_first)],
     ),
     "DDL unlocks before it publishes": (
         0,

@@ -15,7 +15,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
 from shardforge.server.peer import codec, frames, incoming, network, outgoing
 from shardforge.server.peer.network import PeerNetwork
-from shardforge.server.peer.opening import dial
+from shardforge.server.peer.opening import Standing, dial
 from tests.peers import LOOPS, Authority, Member, members, until
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -283,7 +283,7 @@ async def test_who_does_not_belong_is_told_why(loop: str, node: int, cluster: st
 async def test_a_node_of_another_version_is_told_why(loop: str) -> None:
     async with members(1, 2) as [one, two]:
         hello = codec.Hello("c", 1, 7, 9)
-        error = await failure_of(dial(two.address, hello, None))
+        error = await failure_of(dial(two.address, TWO, hello, None, ""))
         assert "node 1 speaks versions 7 to 9" in error.message
         assert one.network.failure(TWO) is None
 
@@ -310,11 +310,10 @@ async def test_another_node_at_the_address_is_not_believed(loop: str) -> None:
 
 async def test_a_node_of_no_cluster_may_ask_what_is_open(loop: str) -> None:
     async with members(2) as [two]:
-        two.network.serve("join", echo)
         two.network.serve("secret", echo)
-        two.network.open_to_strangers("join")
+        two.network.serve_strangers("join", echo)
         joining = PeerNetwork(NodeId(9), "", random.Random(1))
-        assert await joining.ask(two.address, "join", b"me", 5) == b"9:me"
+        assert await joining.ask(two.address, "join", b"me", 5) == b"%d:me" % Standing.LOCAL
         error = await failure_of(joining.ask(two.address, "secret", b"me", 5))
         assert error.sqlstate == "42501"
         await joining.close()

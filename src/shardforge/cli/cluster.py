@@ -21,7 +21,7 @@ from rich.table import Table
 from shardforge.cli import cluster_tables as tables
 from shardforge.cli.asking import ASK_SECONDS, DEFAULT_HOST, HostOption, ask_node, use_certificates
 from shardforge.cli.output import fail
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
@@ -176,6 +176,23 @@ def leave(
 def decommission(node: Annotated[int, typer.Option(help="The node's id.")], host: HostOption = DEFAULT_HOST) -> None:
     """Do without a node that will not come back. Run this on the machine of any other node."""
     _take_out(lambda: ask_node(host, "decommission", msgspec.msgpack.encode(node)), node, host)
+
+
+@app.command()
+def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any member.")] = Path("data")) -> None:
+    """Print the secret with which a new node joins. Run this on the machine of a node."""
+    from shardforge.storage.layout import DataDirectory  # other commands need none of it
+
+    try:
+        secret, _ = DataDirectory.key_in(data_dir)
+    except PermissionError as error:
+        fail(StorageError(f'data directory "{data_dir}" cannot be read: {error.strerror}', "42501"))
+    except DatabaseError as error:
+        fail(error)
+    if not secret:
+        hint = "Name the directory of a member. A cluster has its key once a node of this version has led it."
+        fail(StorageError(f'data directory "{data_dir}" has no cluster key', "F0000", hint=hint))
+    typer.echo(secret)
 
 
 def _take_out(ask: Callable[[], object], node: int, host: str) -> None:

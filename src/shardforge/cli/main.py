@@ -42,6 +42,9 @@ def start(
     data_dir: Annotated[Path | None, typer.Option(help="Where this node keeps its data.")] = None,
     bind: Annotated[str | None, typer.Option(help="HOST:PORT to listen on.")] = None,
     join: Annotated[list[str] | None, typer.Option(help="HOST:PORT of a node whose cluster a new node joins.")] = None,
+    cluster_key_file: Annotated[
+        Path | None, typer.Option(help="The secret with which a new node joins: see `shardforge cluster key`.")
+    ] = None,
     observer: Annotated[
         bool,
         typer.Option("--observer", help="Join as a node that holds every shard and never votes."),
@@ -55,6 +58,7 @@ def start(
     flags: dict[tuple[str, str], Any] = {
         ("cluster", "data_directory"): None if data_dir is None else str(data_dir),
         ("cluster", "bind_address"): bind,
+        ("security", "cluster_key_file"): None if cluster_key_file is None else str(cluster_key_file),
         ("cluster", "observer"): observer or None,
         ("monitoring", "metrics_port"): metrics_port,
         ("cluster", "processes"): processes,

@@ -62,6 +62,8 @@ async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callab
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     stopped = asyncio.create_task(stopping.wait(), name="signals")
+    assert node.admitting is not None, "started"
+    warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
     forgotten: asyncio.Task[None] | None = None
     if not machine:
         host, port = node.address
@@ -72,7 +74,7 @@ async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callab
         await asyncio.sleep(0)
     await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
-    for task in filter(None, (stopped, dismissed, forgotten)):
+    for task in filter(None, (stopped, dismissed, warned, forgotten)):
         task.cancel()
     await node.stop()
     if not left or dismissed.result() is not None:

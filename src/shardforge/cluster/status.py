@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from shardforge.cluster.members import Member
 from shardforge.ids import NodeId, ShardId
+from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
 from shardforge.storage.space import Space
@@ -136,3 +137,12 @@ def _shard(shard: ShardFigures, alive: Collection[NodeId], wanted: int) -> dict[
         "replicated": available and len(living) >= wanted and not shard.members.voters_outgoing and not broken,
         "problems": {str(node): problem for node, problem in sorted(shard.problems.items())},
     }
+
+
+def without_row_keys(status: dict[str, Any]) -> dict[str, Any]:
+    """The document for anybody: the bounds of shards name tables and indexes, and no values of rows."""
+    shards = [
+        shard | {edge: without_values(bytes.fromhex(shard[edge])).hex() for edge in ("start", "end")}
+        for shard in status["shards"]
+    ]
+    return status | {"shards": shards}

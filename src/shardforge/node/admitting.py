@@ -1,38 +1,105 @@
 """The cluster's side of joining: whoever is asked to admit a node has the leading node do so.
 
 Invariant: only the leading node admits, by a row that a majority has; a repeated request gets the same id.
+Invariant: a cluster that has a password, or requires TLS, admits only nodes with its key or a certificate.
 """
 
 from __future__ import annotations
 
+import ipaddress
+import logging
 from collections.abc import Callable
+from typing import Final
 
-from shardforge.errors import ConsensusError
+from msgspec.structs import replace
+
+from shardforge.config import SecurityConfig
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller import ClusterController
 from shardforge.node.joining import JOIN, Admission, JoinRequest
+from shardforge.node.keyring import Keyring
 from shardforge.node.peering import Peering
+from shardforge.node.reports import pack, unpack
+from shardforge.ports import Clock
+from shardforge.server.peer.network import KEY_HINT
+from shardforge.server.peer.opening import Standing
+from shardforge.sql.session.instance import Instance
 from shardforge.storage.layout import NodeIdentity
+
+IS_OPEN: Final = Method("join.open", NOTHING, bool)
+"""Asks the leading node whether any machine may join."""
+ASK_AGAIN_SECONDS: Final = 1.0
+
+log = logging.getLogger("shardforge.cluster")
 
 
 class Admitting:
     """One node's answers to those who want to join."""
 
     def __init__(
-        self, identity: NodeIdentity, peering: Peering, controller: Callable[[], ClusterController | None]
+        self,
+        identity: NodeIdentity,
+        security: SecurityConfig,
+        peering: Peering,
+        keyring: Keyring,
+        controller: Callable[[], ClusterController | None],
+        instance: Callable[[], Instance | None],
     ) -> None:
         self._identity = identity
+        self._security = security
         self._peering = peering
+        self._keyring = keyring
         self._controller = controller
+        self._instance = instance
         peering.calls.serve(JOIN, self._admit)
+        peering.calls.serve(IS_OPEN, self._is_open)
 
     async def admit(self, request: JoinRequest) -> Admission:
         """Have the leading node admit a node. Raises DatabaseError."""
         return await self._peering.calls.to_serving(JOIN, request)
 
+    async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
+        """Answer a node that asks this one to let it join."""
+        request = replace(unpack(body, JoinRequest), proven=standing is Standing.PROVEN)
+        if not request.proven and self._security.tls_required and self._security.require_cluster_key:
+            raise _key_needed(request)  # the leading node's own configuration may not require TLS yet
+        admission = await self.admit(request)
+        if request.proven and not self._security.tls_ca:  # it has the secret, which must not travel in the clear
+            admission = replace(admission, key=replace(admission.key, secret=""))
+        return pack(admission)
+
+    async def warn_if_open(self, host: str, clock: Clock) -> None:
+        """Warn if this node listens at `host` beyond loopback, and any machine may join."""
+        while not _is_loopback(host):
+            try:
+                if await self._peering.calls.to_serving(IS_OPEN, None):
+                    why = "no role has a password yet"
+                    log.warning(
+                        "any machine that reaches this node can join the cluster and read all data, because %s",
+                        why if self._security.require_cluster_key else "security.require_cluster_key is false",
+                    )
+                return
+            except DatabaseError:  # no node leads yet
+                await clock.sleep(ASK_AGAIN_SECONDS)
+
+    async def _is_open(self, _nothing: None) -> bool:
+        security, instance = self._security, self._instance()
+        if security.tls_ca or not security.require_cluster_key:
+            return not security.tls_ca
+        if instance is None:
+            raise _not_leading()
+        return not security.tls_required and not instance.catalog.has_passwords
+
     async def _admit(self, request: JoinRequest) -> Admission:
+        # With mutual TLS every request has come with a certificate, also through a node of an older version.
+        if not (request.proven or self._security.tls_ca or await self._is_open(None)):
+            raise _key_needed(request)
+        if self._keyring.key.required and self._security.require_cluster_key and not request.takes_key:
+            raise ConsensusError("the node's version knows no cluster keys", "55000", hint="Install a newer version.")
         controller = self._controller()
         if controller is None:
-            raise ConsensusError("this node begins to lead at this moment", hint="Try again.")
+            raise _not_leading()
         member = await controller.admit(
             request.token,
             request.address,
@@ -44,4 +111,20 @@ class Admitting:
             process=request.process,
         )
         identity = self._identity
-        return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book)
+        return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book, self._keyring.key)
+
+
+def _key_needed(request: JoinRequest) -> NetworkError:
+    log.warning("a node that calls itself %r was not let in: it has no cluster key", request.address[:200])
+    return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
+
+
+def _not_leading() -> ConsensusError:
+    return ConsensusError("this node begins to lead at this moment", hint="Try again.")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host.split("%")[0]).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -6,19 +6,23 @@ stays locked for as long as the node runs.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from shardforge.adapters import logs
+from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.processes import number_of
 from shardforge.config import Config
-from shardforge.errors import ConsensusError
+from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.node.joining import join
+from shardforge.node.joining import JOIN_SECONDS, PAUSE_SECONDS, Admission, join
+from shardforge.node.keyring import configured_key
 from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
+from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
 
@@ -34,6 +38,8 @@ class LocalIdentity:
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
         """Who the others are, as the node learned when it joined just now."""
+        self.key = ClusterKey()
+        """The cluster key that the node starts with."""
         self._config = config
         self._machine = machine
         self._closers: list[Callable[[], None]] = []
@@ -53,6 +59,7 @@ class LocalIdentity:
         name = self._config.cluster.name
         made_anew = "" if path is None else make_identity_anew(path, name, self._config.cluster.node_id)
         known = None if path is None else DataDirectory.known(path)
+        self.key = (None if known is None else _stored_key(path)) or configured_key(self._config.security)
         if known is None and joins:
             return None
         if known is None and self._config.cluster.observer:
@@ -74,17 +81,8 @@ class LocalIdentity:
 
     async def become_known(self, network: PeerNetwork, seeds: Sequence[str], address: str) -> NodeIdentity:
         """Join the cluster of the seeds. Raises DatabaseError."""
-        cluster = self._config.cluster
-        admission = await join(
-            network,
-            seeds,
-            address,
-            cluster.node_id,
-            observer=cluster.observer,
-            locality=cluster.locality,
-            machine=self._machine,
-            process=1 if self._machine is None else number_of(Path(cluster.data_directory).name),
-        )
+        admission = await self._admission(network, seeds, address)
+        self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
         self.id, self.book = admission.node, admission.book
         network.node, network.cluster_id = admission.node, admission.cluster_id
         path = self._path
@@ -92,8 +90,35 @@ class LocalIdentity:
             self._open(path, admission.cluster_name, admission.cluster_id)
         return NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
 
+    async def _admission(self, network: PeerNetwork, seeds: Sequence[str], address: str) -> Admission:
+        cluster, machine = self._config.cluster, self._machine
+        folder = Path(cluster.data_directory)
+        deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
+        while True:
+            if machine is not None:
+                self.key = _stored_key(folder.parent) or self.key
+            if self._config.security.require_cluster_key:
+                network.use_key(self.key)
+            try:
+                return await join(
+                    network,
+                    seeds,
+                    address,
+                    cluster.node_id,
+                    observer=cluster.observer,
+                    locality=cluster.locality,
+                    machine=machine,
+                    process=1 if machine is None else number_of(folder.name),
+                )
+            except NetworkError as error:
+                # During an upgrade the machine's first process gets its key only after it has started.
+                if machine is None or error.sqlstate != "28000" or asyncio.get_running_loop().time() > deadline:
+                    raise
+            await asyncio.sleep(PAUSE_SECONDS)
+
     def _open(self, path: Path, name: str, joined: str) -> DataDirectory:
-        directory = DataDirectory.open(path, node_id=self.id, cluster_name=name, joined=joined)
+        key = self.key.secret, self.key.required
+        directory = DataDirectory.open(path, node_id=self.id, cluster_name=name, joined=joined, key=key)
         self.directory = directory
         self._closers.append(directory.close)
         name = "" if self._machine is None else f"{path.name}: "
@@ -105,3 +130,12 @@ class LocalIdentity:
         """Close the logs, and unlock the directory."""
         while self._closers:
             self._closers.pop()()
+
+
+def _stored_key(path: Path | None) -> ClusterKey | None:
+    try:
+        secret, required = ("", False) if path is None else DataDirectory.key_in(path)
+    except DamageError as error:  # the meta shard has the key too, and so may security.cluster_key_file
+        log.warning("the cluster key is lost: %s", error)
+        return None
+    return ClusterKey(secret, required) if secret else None

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from shardforge import __version__
+from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.calls import Method
@@ -36,6 +37,10 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     """The first process of the newcomer's machine, if it is a further one."""
     process: int = 1
     """Its number there."""
+    takes_key: bool = False
+    """Whether its version knows cluster keys."""
+    proven: bool = False
+    """Whether it has proved the key, or has a certificate. The member that it asks sets this."""
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
@@ -45,6 +50,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: str
     cluster_name: str
     book: AddressBook
+    key: ClusterKey = ClusterKey()
+    """The secret is left out for a node that has proved it."""
 
 
 JOIN = Method("join", JoinRequest, Admission, 10.0)
@@ -67,7 +74,9 @@ async def join(
     Raises DatabaseError when one refuses, NetworkError 08006 when none could be reached in `JOIN_SECONDS`.
     """
     token = str(uuid.uuid4())
-    request = JoinRequest(token, address, __version__, NodeId(node), observer, locality, machine, process)
+    request = JoinRequest(
+        token, address, __version__, NodeId(node), observer, locality, machine, process, takes_key=True
+    )
     last: DatabaseError | None = None
     loop = asyncio.get_running_loop()
     deadline = loop.time() + JOIN_SECONDS

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import secrets
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -16,6 +17,7 @@ from typing import Any, NamedTuple
 from shardforge import __version__
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
+from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config, join_address, split_address
@@ -27,6 +29,7 @@ from shardforge.node.controller import ClusterController
 from shardforge.node.figures import Figures, NodeFigures, asked_of
 from shardforge.node.identity import LocalIdentity
 from shardforge.node.joining import JOIN
+from shardforge.node.keyring import Keyring
 from shardforge.node.leading import Leading
 from shardforge.node.operations import (
     DECOMMISSION,
@@ -78,6 +81,8 @@ class Founding(NamedTuple):
     make_peers: Callable[..., PeerNetwork] = PeerNetwork
     forked: Shelf | None = None
     """Where replicas that come out of splits are kept, with the memory engine."""
+    key: ClusterKey | None = None
+    """The cluster key, where all nodes hold it from the start."""
 
 
 class Node:
@@ -156,6 +161,8 @@ class Node:
         try:
             await self._start()
         except BaseException:
+            if self.server is not None:
+                await self.server.drain(0)  # it may listen already
             await self._release()
             raise
 
@@ -171,11 +178,14 @@ class Node:
             self._random,
             peer_contexts(config),
         )
-        tcp.open_to_strangers(JOIN.name)
+        local.key = founding.key or local.key
+        if known is not None:
+            self._use_key(local.key)
         gateway = Gateway(self.sessions, tcp, self._blocking, cluster_of(self))
         self.server = Server(config, self.sessions, tcp, gateway)
         self.address = await self.server.listen(self._sockets)
         identity = known or await local.become_known(tcp, self._seeds, self.advertised)
+        self._use_key(local.key)
         log.info("ShardForge %s starts as node %d of %s", __version__, self.id, identity.cluster_name)
         network = founding.network or tcp
         voters = [NodeId(node) for node in sorted(founding.nodes)] or [self.id]
@@ -208,7 +218,11 @@ class Node:
         elif founding.nodes:
             nodes = [(NodeId(node), address) for node, address in founding.nodes.items()]
             self.peering.learn(AddressBook(0, NodeId(0), nodes))
-        self.admitting = Admitting(identity, self.peering, lambda: self.controller)
+        keyring = Keyring(local.key, self.peering.calls, self._keep_key, lambda: secrets.token_hex(32))
+        self.admitting = Admitting(
+            identity, config.security, self.peering, keyring, lambda: self.controller, lambda: self.instance
+        )
+        tcp.serve_strangers(JOIN.name, self.admitting.on_stranger)
         self.operations = Operations(
             config,
             identity,
@@ -245,12 +259,13 @@ class Node:
             self._random,
             Settings(Balance(config.sharding.rebalance_threshold), rest_seconds=config.sharding.rest_sec),
             Founders(founders or {self.id: self.advertised}),
+            keyring,
             self._started_us,
         )
-        tcp.open_to_strangers(STATUS.name)
+        tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
         for method in for_operators:
-            tcp.open_to_strangers(method.name, trusted=True)
+            tcp.open_to_operators(method.name)
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)
             await self._disk.start()
@@ -265,6 +280,17 @@ class Node:
             await self.serving.leading.first_serving_term()
         self._observe()
         log.info("ready for connections on %s:%d", *self.address)
+
+    async def _keep_key(self, key: ClusterKey) -> None:
+        directory = self._local.directory
+        assert self._blocking is not None, "running"
+        if directory is not None:
+            await self._blocking.run(lambda: directory.write_key(key.secret, key.required))
+        self._use_key(key)
+
+    def _use_key(self, key: ClusterKey) -> None:
+        if self._tcp is not None:
+            self._tcp.use_key(ClusterKey(key.secret, key.required and self.config.security.require_cluster_key))
 
     def _serves(self) -> bool:
         return self.instance is not None and not self.instance.standby

@@ -15,13 +15,14 @@ from shardforge import __version__
 from shardforge.cluster.health import Problems
 from shardforge.cluster.members import Member, odd, present
 from shardforge.cluster.plan import MOVE_SECONDS
-from shardforge.cluster.status import Known, NodeFigures, ShardFigures, counts, document
+from shardforge.cluster.status import Known, NodeFigures, ShardFigures, counts, document, without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller import ROUND_SECONDS, ClusterController
 from shardforge.node.overview import ShardSight
 from shardforge.node.peering import Peering
+from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.sql.session import lock_view, shard_view
@@ -86,6 +87,11 @@ class Operations:
             return cast("dict[str, Any]", json.loads(answer))
         controller = self._controller()
         return self._own_status(serving, None if controller is None else await controller.look_now())
+
+    async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
+        """The status document for a command. Only one on this machine, or with a certificate, sees keys of rows."""
+        status = await self.status()
+        return json.dumps(without_row_keys(status) if standing is Standing.UNKNOWN else status).encode()
 
     async def locks(self) -> dict[str, Any]:
         """Who holds and awaits which lock. Raises DatabaseError."""

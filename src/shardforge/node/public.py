@@ -31,7 +31,7 @@ def cluster_of(node: Node) -> Cluster:
     async def join(token: str, address: str, version: str, wanted: int) -> Joined:
         operations()
         assert node.admitting is not None, "made before the operations"
-        request = JoinRequest(token, address, version, NodeId(wanted))
+        request = JoinRequest(token, address, version, NodeId(wanted), takes_key=True, proven=True)  # by a superuser
         made = await node.admitting.admit(request)
         return Joined(made.node, made.cluster_id, made.cluster_name, made.book.nodes)
 

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from typing import Final, Protocol
 
 from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
+from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
@@ -22,6 +23,7 @@ from shardforge.node.calls import NOTHING, Method
 from shardforge.node.commit_outcomes import CommitOutcomes
 from shardforge.node.controller import ClusterController
 from shardforge.node.following import Following
+from shardforge.node.keyring import Keyring
 from shardforge.node.leading import Leading
 from shardforge.node.neighbours import neighbours
 from shardforge.node.peering import Peering
@@ -95,6 +97,7 @@ class Serving:
         randomness: random.Random,
         settings: Settings,
         founders: Founders,
+        keyring: Keyring,
         started_us: int,
     ) -> None:
         """`settings` bound what its controllers move."""
@@ -108,6 +111,7 @@ class Serving:
         self._random = randomness
         self._settings = settings
         self._founders = founders
+        self._keyring = keyring
         self._started_us = started_us
         self._service = ShardService(host, peering.network, read_remote_filter)
         self._leaders = ShardLeaders(host, peering.calls, blocking)
@@ -171,6 +175,9 @@ class Serving:
         members = self._host.meta.members
         known = (self._host.node, *members.voters, *members.learners, *dict(self._peering.book.nodes))
         return sorted({NodeId(node) for node in known})
+
+    def _members(self) -> Sequence[Member]:
+        return () if self.controller is None else self.controller.members
 
     async def _call_roll(self, serving_term: ServingTerm) -> None:
         async def ask(node: NodeId) -> None:
@@ -237,7 +244,9 @@ class Serving:
             )
             supervisor.start()
             self._has_served = True
+            distribution = self._keyring.distribute(store.coordinator, self._members, self._clock)
             self._beside = [
+                asyncio.create_task(distribution, name="cluster key"),
                 asyncio.create_task(self._call_roll(serving_term), name="roll call"),
                 asyncio.create_task(LocalCluster(serving_term.instance).cancel_abandoned(), name="abandoned restores"),
                 asyncio.create_task(tell_unreadable(self._host, serving_term.instance, self._clock), name="unreadable"),

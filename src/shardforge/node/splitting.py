@@ -187,7 +187,7 @@ class Splitting:
                     await self._store.forget_row(child)
                 raise
             took = (self._clock.monotonic_ns() - began) / 1e6
-            self._event(f"shard {shard} is split{why}: shard {child} begins at {at.hex()}")
+            self._event(f"shard {shard} is split{why}: shard {child} has its upper part")
             self._rest(shard, child)
             log.info("shard %d: writes stood still for %.1f ms at most", shard, took)
             await self._store.write_rows(

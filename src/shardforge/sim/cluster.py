@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller import ClusterController
+from shardforge.node.keyring import Keyring
 from shardforge.node.peering import Peering
 from shardforge.node.serving import Serving
 from shardforge.node.supervisor import Founders
@@ -109,6 +111,9 @@ class SimNode:
         self.serving: Serving | None = None
         self.failures: list[str] = []
         """Replicas that stopped, and why."""
+        self.key = ClusterKey()
+        """The cluster key on the node's disk."""
+        self.on_key: Callable[[], None] = lambda: None
         self._world = world
         self._config = _config(asynchronous=asynchronous, streaming=streaming)
         self._everyone = {NodeId(n): f"node{n}" for n in range(1, nodes + 1)}
@@ -130,6 +135,10 @@ class SimNode:
         self._peering: Peering | None = None
         self._starts = 0
         self.sessions = self._new_sessions()
+
+    async def _keep_key(self, key: ClusterKey) -> None:
+        self.key = key
+        self.on_key()
 
     def _new_sessions(self) -> SimSessions:
         connected = Sessions(self._config, Telemetry(), self.clock)
@@ -250,6 +259,7 @@ class SimNode:
             random.Random(world.random.getrandbits(64)),
             SETTINGS,
             Founders(self._everyone, self._observers),
+            Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
         )
         connected.replicas, connected.outcomes = self.serving.replica_reads, self.serving.commit_outcomes

@@ -145,6 +145,8 @@ class _Simulation:
             )
             for n in range(1, report.nodes + 1)
         ]
+        for node in self._nodes:
+            node.on_key = self._check_keys
         self._faults = Faults(world, self._nodes, faults)
         self._workload: Workload = WORKLOADS[report.workload]()
         anywhere = anywhere and report.workload not in AT_THE_LEADER
@@ -176,6 +178,12 @@ class _Simulation:
         report.interruptions = self._faults.interruptions
         report.deliveries = self._world.deliveries
         report.trace = self._world.trace
+
+    def _check_keys(self) -> None:
+        """A node has stored a cluster key."""
+        keys = [node.key for node in self._nodes]
+        if any(key.required for key in keys) and len({key.secret for key in keys}) > 1:
+            self._report.violations.append("a node requires the cluster key while a member lacks it")
 
     async def _stop(self) -> None:
         for node in self._nodes:
@@ -234,6 +242,9 @@ class _Simulation:
             for node in self._nodes
             if node.believed is None or not self._nodes[node.believed - 1].serves
         ]
+        keys = {node.key for node in self._nodes}
+        if len(keys) > 1 or not keys.pop().required:
+            wrong.append("not all nodes require the same cluster key")
         able = len(self._nodes) - self._observers
         wanted = min(FACTOR, able) + self._observers
         for shard, copies in sorted(replicas.items()):

@@ -2,6 +2,7 @@
 
     <data_directory>/
       cluster/cluster.toml  node.toml      identity and membership; written by rename, never in place
+              key.toml                     the secret by which nodes prove that they are members
               lock                         held while a server uses the directory
       shards/shard_001/data.1/             the engine's files; the number grows when others take their place
                       /wal/                the shard's Raft log
@@ -132,11 +133,13 @@ class DataDirectory:
         node_id: int,
         cluster_name: str,
         joined: str = "",
+        key: tuple[str, bool] = ("", False),
         files: Files | None = None,
     ) -> DataDirectory:
         """Lock the directory and check that it is this node's; an empty or absent one becomes it.
 
         `joined`: the id of the cluster that has given a new node its id; a new cluster gets one of its own.
+        `key`: the cluster key that a new node has been given.
 
         Raises: StorageError in one line: in use, of a newer format, of another node or cluster, or
         full of something else.
@@ -151,7 +154,7 @@ class DataDirectory:
         except OSError as error:
             raise failure(error, f'use data directory "{path}"') from error
         try:
-            directory._settle(node_id, cluster_name, joined)
+            directory._settle(node_id, cluster_name, joined, key)
         except OSError as error:
             directory.close()
             raise failure(error, f'use data directory "{path}"') from error
@@ -177,7 +180,7 @@ class DataDirectory:
             if folder.name.endswith(_LEFTOVERS):
                 shutil.rmtree(folder)
 
-    def _settle(self, node_id: int, cluster_name: str, joined: str) -> None:
+    def _settle(self, node_id: int, cluster_name: str, joined: str, key: tuple[str, bool]) -> None:
         Disk(self.path).make_room()
         self._remove_leftovers()
         if not self._cluster_file.exists():
@@ -188,6 +191,8 @@ class DataDirectory:
                 "founder": int(not joined),
             }
             self._write(self._node_file, mine)
+            if key[0]:
+                self.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
             self.write_identity(ClusterIdentity(cluster_id, cluster_name, (node_id,)))
         identity = self.identity
         if identity.name != cluster_name:
@@ -249,6 +254,19 @@ class DataDirectory:
         """The node's id and the cluster's, as node.toml has them."""
         node = self._read(self._node_file)
         return node["node_id"], node["cluster_id"]
+
+    @classmethod
+    def key_in(cls, path: Path) -> tuple[str, bool]:
+        """The cluster key in a directory, and whether it is required; "" where there is none. Raises StorageError."""
+        file = path / "cluster" / "key.toml"
+        if not file.exists() and not file.with_name(file.name + _COPY).exists():
+            return "", False
+        found = cls(path, -1, OsFiles())._read(file)
+        return found["secret"], bool(found["required"])
+
+    def write_key(self, secret: str, required: bool) -> None:
+        """Replace key.toml."""
+        self._write(self.path / "cluster" / "key.toml", {"secret": secret, "required": int(required)})
 
     def write_own_ids(self, node_id: int, cluster_id: str) -> None:
         """Replace node.toml, of a node that makes no shards."""

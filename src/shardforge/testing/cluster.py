@@ -11,6 +11,7 @@ node loses what it had not made durable, as a crash does, and finds the rest whe
 from __future__ import annotations
 
 import asyncio
+import secrets
 import socket
 import threading
 import uuid
@@ -19,6 +20,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.ids import ShardId
 from shardforge.node import Founding, Node
@@ -41,6 +43,7 @@ class Cluster:
         self._files: dict[tuple[int, ShardId], MemoryFiles] = {}
         self._forked: dict[int, Shelf] = {number: {} for number in range(1, nodes + 1)}
         self._cluster_id = str(uuid.uuid4())
+        self._key = ClusterKey(secrets.token_hex(32), required=True)
         self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))
         self._running: dict[int, Node] = {}
         self._loop = asyncio.new_event_loop()
@@ -111,6 +114,7 @@ class Cluster:
             None,
             self._network_maker(),
             self._forked[number],
+            self._key,
         )
         node = Node(config, founding=founding)
         await node.start()

@@ -17,10 +17,12 @@ from grpc.aio import ServicerContext as Context
 from grpc_health.v1 import health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from shardforge.cluster.status import without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
+from shardforge.server.authentication import needs_password
 from shardforge.server.follower import READ_ONLY, follower_of
-from shardforge.server.grpc.access import Client, Passwords, check_tls, credentials_in
+from shardforge.server.grpc.access import DEFAULT_USER, Client, Passwords, check_tls, credentials_in
 from shardforge.server.grpc.backups import BackupCalls
 from shardforge.server.grpc.execution import (
     Caller,
@@ -147,10 +149,22 @@ class Service:
     async def _execute_transaction(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
         return await execute_transaction(self._sessions, instance, caller, *await read_transaction(data))
 
-    async def _get_cluster_status(self, _: bytes, context: Context) -> bytes:
-        """Open to everyone, as it is to other nodes."""
-        self._client(context)
-        return answer(pb.GetClusterStatusResponse(json=json.dumps(await self._cluster.status())))
+    async def _get_cluster_status(self, request: bytes, context: Context) -> bytes:
+        """Open to everyone, also while no node leads. Only a superuser sees keys of rows."""
+        client = self._client(context)
+        try:
+            given = credentials_in(tuple(context.invocation_metadata()))
+            if given.user == DEFAULT_USER and not needs_password(self._sessions.config.security, client.judged_host):
+                return _status_answer(await self._cluster.status())
+            if given.password is not None:
+                return await self._served("GetClusterStatus", self._superusers_status, request, context)
+        except (DatabaseError, Passed) as error:
+            log.debug("a caller gets the status without keys: %s", error)
+        return _status_answer(without_row_keys(await self._cluster.status()))
+
+    async def _superusers_status(self, _: Instance, caller: Caller, _data: bytes) -> bytes:
+        check_superuser(caller, "see the bounds of shards")
+        return _status_answer(await self._cluster.status())
 
     async def _get_metrics(self, _: bytes, context: Context) -> bytes:
         """Open to everyone, as over HTTP."""
@@ -230,6 +244,10 @@ class Service:
             self._sessions.log.error(error, given)
             raise
         return Caller(client, given, role)
+
+
+def _status_answer(status: dict[str, Any]) -> bytes:
+    return answer(pb.GetClusterStatusResponse(json=json.dumps(status)))
 
 
 async def _refuse(context: Context, error: DatabaseError, statement: int = 0) -> NoReturn:

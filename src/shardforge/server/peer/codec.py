@@ -2,9 +2,17 @@
 
 A connection begins with `MAGIC` and a byte that says whether TLS follows. After that everything is a frame, and the
 first one is a HELLO. Bytes that are not this raise NetworkError 08P01.
+
+Where both sides hold a cluster key, they prove it to each other. The dialler proves it first, so a stranger gets
+nothing to guess the key from:
+
+    dialler:   HELLO with a nonce                 PROOF
+    answerer:                     CHALLENGE             HELLO with a proof, if the dialler's was right
 """
 
 from __future__ import annotations
+
+import hmac
 
 import msgspec
 
@@ -47,6 +55,20 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     lowest: int = LOWEST_VERSION
     highest: int = HIGHEST_VERSION
     splice: bytes | None = None
+    nonce: bytes = b""
+    """A dialler that holds a cluster key sends random bytes, and so asks for a challenge."""
+    proof: bytes = b""
+    """The answerer proves the key with this."""
+
+
+def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:
+    """The dialler's proof and the answerer's, for the payload of the dialler's HELLO.
+
+    They name the `dialled` node, 0 for any, so that whoever takes a member's address cannot pass them on to another.
+    """
+    said = _encoder.encode((hello, challenge, dialled))
+    dialler, answerer = (hmac.digest(secret.encode(), side + said, "sha256") for side in (b"D", b"A"))
+    return dialler, answerer
 
 
 def check_versions(mine: Hello, theirs: Hello) -> None:
@@ -66,7 +88,12 @@ _hello_decoder = msgspec.msgpack.Decoder(Hello)
 
 def hello_frame(hello: Hello) -> bytes:
     """A HELLO."""
-    return frame(HELLO, _encoder.encode(hello))
+    return frame(HELLO, hello_payload(hello))
+
+
+def hello_payload(hello: Hello) -> bytes:
+    """The payload of a HELLO."""
+    return _encoder.encode(hello)
 
 
 def read_hello(payload: bytes) -> Hello:

@@ -24,6 +24,8 @@ FRAME: Final = 3
 CALL: Final = 4
 ANSWER: Final = 5
 ERROR: Final = 6
+CHALLENGE: Final = 7
+PROOF: Final = 8
 
 HEADER_BYTES: Final = 9
 BEFORE_BODY_BYTES_MAX: Final = 9 + 255
@@ -82,7 +84,7 @@ def _call_id(payload: bytes) -> int:
 def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
     """How long the payload of the frame at `offset` is. Raises NetworkError for an unknown kind or too long a one."""
     length, kind = _uint32(data, offset), data[offset + 4]
-    if not HELLO <= kind <= ERROR:
+    if not HELLO <= kind <= PROOF:
         raise malformed(f"a frame of kind {kind}")
     if length > payload_bytes_max:
         raise malformed(f"a frame of {length} bytes")

@@ -20,12 +20,14 @@ from shardforge.server.peer import frames
 from shardforge.server.peer.codec import HELLO_BYTES_MAX, encode_error
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
-from shardforge.server.peer.opening import trusted
+from shardforge.server.peer.opening import Standing
 
 WAITING_MAX = 8192
 """Calls of one node that wait here for their answers."""
 UNREAD_BYTES_MAX = 64 * 1024 * 1024
 """Answers that a node has not read yet; past this, its calls are refused."""
+
+StrangerHandler = Callable[[Standing, bytes], Awaitable[bytes]]
 
 log = logging.getLogger("shardforge.peer")
 
@@ -38,26 +40,16 @@ class Handlers:
         """By the method's name."""
         self.waiting: set[asyncio.Future[bytes]] = set()
         """Answers that have yet to come."""
-        self._open: dict[bytes, bool] = {}
+        self.of_strangers: dict[bytes, StrangerHandler] = {}
+        """These answer whoever belongs to no cluster, and decide themselves how far to believe it."""
 
-    def open_to_strangers(self, method: str, *, on_trust: bool) -> None:
-        """Answer a method also for nodes of no cluster; `on_trust`: only on this machine, or with a certificate."""
-        self._open[method.encode()] = on_trust
-
-    def of_stranger(self, method: bytes, transport: asyncio.Transport) -> CallHandler:
+    def of_stranger(self, method: bytes) -> StrangerHandler:
         """Who answers a node of no cluster. Raises NetworkError."""
-        handler, name = self.of_members.get(method), method.decode(errors="replace")
-        if handler is None:
+        if method in self.of_strangers:
+            return self.of_strangers[method]
+        if method not in self.of_members:
             raise unknown(method)
-        if method not in self._open:
-            raise NetworkError(f'"{name}" is only for nodes of the cluster', "42501")
-        if self._open[method] and not trusted(transport):
-            raise NetworkError(
-                f'"{name}" is not taken from other machines',
-                "42501",
-                hint="Run the command on the machine of a node.",
-            )
-        return handler
+        raise NetworkError(f'"{method.decode()}" is only for nodes of the cluster', "42501")
 
 
 def unknown(method: bytes) -> NetworkError:
@@ -75,11 +67,13 @@ class Incoming(asyncio.Protocol):
         handlers: Handlers,
         take: Callable[[NodeId, bytes], None],
         lost: Callable[[Incoming], None],
+        standing: Standing,
         *,
         stranger: bool,
     ) -> None:
         """`take` gets the frames, and `lost` is told of the connection's end."""
         self.node = node
+        self.standing = standing
         self.transport: asyncio.Transport
         self._handlers = handlers
         self._take = take
@@ -144,14 +138,15 @@ class Incoming(asyncio.Protocol):
 
     def _answer(self, call_id: int, method: bytes, body: bytes) -> None:
         try:
-            handler = self._handlers.of_members.get(method)
-            if self._stranger:
-                handler = self._handlers.of_stranger(method, self.transport)
-            elif handler is None:
-                raise unknown(method)
             if self._unsent_bytes > UNREAD_BYTES_MAX:
                 raise NetworkError("too many answers have not been read", "53300")
-            answer = handler(self.node, body)
+            answer: bytes | Awaitable[bytes]
+            if self._stranger:
+                answer = self._handlers.of_stranger(method)(self.standing, body)
+            elif (handler := self._handlers.of_members.get(method)) is not None:
+                answer = handler(self.node, body)
+            else:
+                raise unknown(method)
             if isinstance(answer, bytes):
                 self._send(frames.ANSWER, call_id, answer)
             else:

@@ -2,8 +2,8 @@
 
 Each node dials each other it has something to say to, so between two nodes there are up to two connections, and what
 arrives from a node comes on the one it dialled. A node says in its first frame who it is; whoever belongs to another
-cluster, or speaks no version of the protocol in common, is told so and sent away. With certificates configured both
-sides prove with them that they are nodes; without, the network between the nodes must be trusted.
+cluster, or speaks no version of the protocol in common, is told so and sent away. Both sides prove that they are
+members, with their certificates or with the cluster key. Only TLS protects what they say after that.
 
 Calls are asked and answered as `ports.Network` shows. A call that its handler answers at once costs some 6 to 15 µs of
 processor time on both sides together, as long as several are under way: no task, no timer, a share of one write.
@@ -18,21 +18,27 @@ import ssl
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
-from shardforge.server.peer.incoming import Handlers, Incoming
-from shardforge.server.peer.opening import Doorstep, answer, authenticated, dial, tune
+from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler
+from shardforge.server.peer.opening import Doorstep, Standing, answer, authenticated, dial, tune
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 
 SpliceHandler = Callable[[NodeId, bytes, asyncio.Transport], Callable[[], asyncio.Protocol]]
 """Given the dialling node, its preamble and the connection: who makes the protocol for it. Raises to refuse."""
 
+KEY_HINT = (
+    "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
+    " Put it into a file, and name that with --cluster-key-file."
+)
+
 log = logging.getLogger("shardforge.peer")
 
-__all__ = ["PeerNetwork", "SpliceHandler", "authenticated", "tune"]
+__all__ = ["KEY_HINT", "PeerNetwork", "SpliceHandler", "authenticated", "tune"]
 
 
 class PeerNetwork:
@@ -52,6 +58,7 @@ class PeerNetwork:
         self.frames_received = 0
         self._accepting = None if tls is None else tls[0]
         self._dialling = None if tls is None else tls[1]
+        self._key = ClusterKey()
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
@@ -67,6 +74,14 @@ class PeerNetwork:
         self._splice: SpliceHandler | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
+
+    def use_key(self, key: ClusterKey) -> None:
+        """Prove this key from now on. If it is required, end the connections of nodes that have not proved it."""
+        self._key = key
+        if key.required:
+            for link in [link for link in self._incoming.values() if link.standing is not Standing.PROVEN]:
+                del self._incoming[link.node]  # a member dials again at once, so it does not count as lost
+                link.transport.abort()
 
     # ---- ports.Network ---------------------------------------------------------------------------
 
@@ -132,20 +147,46 @@ class PeerNetwork:
 
     # ---- nodes that belong to no cluster yet -----------------------------------------------------
 
-    def open_to_strangers(self, method: str, *, trusted: bool = False) -> None:
-        """Answer `method` also for whoever belongs to no cluster; `trusted`: only here, or with a certificate."""
-        self._handlers.open_to_strangers(method, on_trust=trusted)
+    def serve_strangers(self, method: str, handler: StrangerHandler) -> None:
+        """Let `handler` answer a method for whoever belongs to no cluster."""
+        self._handlers.of_strangers[method.encode()] = handler
+
+    def open_to_operators(self, method: str) -> None:
+        """Answer a method of members also for commands on this machine, or with a certificate."""
+
+        async def handler(standing: Standing, body: bytes) -> bytes:
+            if standing is Standing.UNKNOWN:
+                hint = "Run the command on the machine of a node."
+                raise NetworkError(f'"{method}" is not taken from other machines', "42501", hint=hint)
+            answer = self._handlers.of_members[method.encode()](NodeId(0), body)
+            return answer if isinstance(answer, bytes) else await answer
+
+        self.serve_strangers(method, handler)
 
     async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
-        """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError."""
+        """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError.
+
+        Where this node has a key, that node has to prove the same: 28000.
+        """
+        refusals: list[NetworkError] = []
 
         async def dial_anybody(_: NodeId, address: str) -> Doorstep:
-            doorstep, _theirs = await dial(address, Hello("", self.node), self._dialling)
-            return doorstep
+            dialled = await dial(address, 0, Hello("", self.node), self._dialling, self._key.secret)
+            if dialled.proven or not self._key.secret:
+                return dialled.doorstep
+            dialled.doorstep.transport.abort()
+            if not dialled.challenged:
+                raise NetworkError(f"the node at {address} has no cluster key yet", "57P03")
+            refusals.append(NetworkError(f"the cluster at {address} has another key", "28000", hint=KEY_HINT))
+            raise refusals[-1]
 
         peer = Peer(NodeId(0), address, dial_anybody, self._random)
         try:
             return await peer.call(method, body, timeout)
+        except NetworkError:
+            if refusals:  # a peer reports every failure to connect as 08006, which callers try again
+                raise refusals[-1] from None
+            raise
         finally:
             peer.close()
 
@@ -211,7 +252,7 @@ class PeerNetwork:
 
     async def _dial(self, node: NodeId, address: str, splice: bytes | None = None) -> Doorstep:
         hello = Hello(self.cluster_id, self.node, splice=splice)
-        doorstep, theirs = await dial(address, hello, self._dialling)
+        doorstep, theirs, proven, _ = await dial(address, node, hello, self._dialling, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             doorstep.transport.abort()
             raise NetworkError(
@@ -219,6 +260,9 @@ class PeerNetwork:
                 f'cluster "{self.cluster_id}"',
                 "08006",
             )
+        if self._key.required and not proven:
+            doorstep.transport.abort()
+            raise NetworkError(f"the node at {address} does not prove the cluster key", "28000")
         if theirs.highest < codec.HIGHEST_VERSION:
             self._older.add(node)
         else:
@@ -234,13 +278,13 @@ class PeerNetwork:
     async def _greet(self, doorstep: Doorstep) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
 
-        def judge(hello: Hello) -> Hello:
-            self._judge(hello)
-            making.append(self._maker(hello, doorstep.transport))
+        def judge(hello: Hello, standing: Standing) -> Hello:
+            self._judge(hello, standing)
+            making.append(self._maker(hello, standing, doorstep.transport))
             return Hello(self.cluster_id, self.node)
 
         try:
-            theirs = await answer(doorstep, self._accepting, judge)
+            theirs = await answer(doorstep, self._accepting, self.node, self._key.secret, judge)
             doorstep.hand_over(making[0])
         except DatabaseError as error:
             address = doorstep.transport.get_extra_info("peername")
@@ -249,7 +293,7 @@ class PeerNetwork:
         if theirs.cluster_id and theirs.splice is None and theirs.node in self._peers:
             self._peers[NodeId(theirs.node)].hurry()
 
-    def _judge(self, hello: Hello) -> None:
+    def _judge(self, hello: Hello, standing: Standing) -> None:
         codec.check_versions(Hello(self.cluster_id, self.node), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
@@ -268,17 +312,23 @@ class PeerNetwork:
                 "08P01",
                 hint="Give each node its own node_id, and each its own address.",
             )
+        if hello.cluster_id and self._key.required and standing is not Standing.PROVEN:
+            raise NetworkError(
+                f"node {hello.node} does not prove the cluster key to node {self.node}",
+                "28000",
+                hint=KEY_HINT,
+            )
 
-    def _maker(self, hello: Hello, transport: asyncio.Transport) -> Callable[[], asyncio.Protocol]:
+    def _maker(self, hello: Hello, standing: Standing, transport: asyncio.Transport) -> Callable[[], asyncio.Protocol]:
         node = NodeId(hello.node)
         if hello.splice is None:
-            return lambda: self._link(node, stranger=not hello.cluster_id)
+            return lambda: self._link(node, standing, stranger=not hello.cluster_id)
         if self._splice is None:
             raise NetworkError(f"node {self.node} takes no connections of clients", "57P03")
         return self._splice(node, hello.splice, transport)
 
-    def _link(self, node: NodeId, stranger: bool) -> Incoming:
-        link = Incoming(node, self._handlers, self.take_frame, self._link_lost, stranger=stranger)
+    def _link(self, node: NodeId, standing: Standing, stranger: bool) -> Incoming:
+        link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, stranger=stranger)
         if stranger:
             self._strangers.add(link)
             return link

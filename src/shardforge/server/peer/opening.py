@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hmac
 import ipaddress
+import secrets
 import socket
 import ssl
 from collections.abc import Callable
-from typing import cast
+from enum import IntEnum
+from typing import NamedTuple, cast
+
+from msgspec.structs import replace
 
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
@@ -26,6 +31,27 @@ ACCEPT_SECONDS = 5.0
 USER_TIMEOUT_MS = 5000
 """A connection whose bytes nobody confirms for so long is lost: a cut wire must not stall a node for minutes."""
 UNREAD_BYTES_MAX = 256 * 1024
+NONCE_BYTES = 16
+
+
+class Standing(IntEnum):
+    """How far the other side of a connection is believed."""
+
+    UNKNOWN = 0
+    LOCAL = 1
+    """It is on this machine."""
+    PROVEN = 2
+    """It has the cluster key, or a certificate of the cluster."""
+
+
+class Dialled(NamedTuple):
+    """The node that has answered."""
+
+    doorstep: Doorstep
+    hello: Hello
+    proven: bool
+    challenged: bool
+    """Whether both sides hold a cluster key. If it is not `proven` all the same, their keys differ."""
 
 
 class Doorstep(asyncio.Protocol):
@@ -147,15 +173,16 @@ def trusted(transport: asyncio.BaseTransport) -> bool:
 # ---- whoever dials -----------------------------------------------------------------------------------
 
 
-async def dial(address: str, hello: Hello, tls: ssl.SSLContext | None) -> tuple[Doorstep, Hello]:
-    """A connection to the node at `address`, and who it says it is. Raises NetworkError, its own refusal included."""
+async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None, secret: str) -> Dialled:
+    """Connect to `node`, 0 for any, at `address`. Raises NetworkError, its own refusal included."""
     host, port = split_address(address)
     doorstep: Doorstep | None = None
     try:
         async with asyncio.timeout(DIAL_SECONDS):
             _, doorstep = await asyncio.get_running_loop().create_connection(Doorstep, host, port)
             tune(doorstep.transport)
-            theirs = await _introduce(doorstep, host, hello, tls)
+            await _ask_for_tls(doorstep, host, tls)
+            return await _introduce(doorstep, node, hello, secret if tls is None else "")
     except BaseException as error:
         if doorstep is not None:
             doorstep.transport.abort()
@@ -165,10 +192,9 @@ async def dial(address: str, hello: Hello, tls: ssl.SSLContext | None) -> tuple[
             reason = error.strerror or error
             raise NetworkError(f"{address} cannot be reached: {reason}", "08006") from error
         raise
-    return doorstep, theirs
 
 
-async def _introduce(doorstep: Doorstep, host: str, hello: Hello, tls: ssl.SSLContext | None) -> Hello:
+async def _ask_for_tls(doorstep: Doorstep, host: str, tls: ssl.SSLContext | None) -> None:
     wanted = codec.CLEAR if tls is None else codec.TLS
     doorstep.transport.write(codec.MAGIC + wanted)
     agreed = await doorstep.exactly(1)
@@ -178,20 +204,33 @@ async def _introduce(doorstep: Doorstep, host: str, hello: Hello, tls: ssl.SSLCo
         raise frames.malformed("an answer to the magic")
     if tls is not None:
         await doorstep.start_tls(tls, host)
+
+
+async def _introduce(doorstep: Doorstep, node: int, hello: Hello, secret: str) -> Dialled:
+    if secret:
+        hello = replace(hello, nonce=secrets.token_bytes(NONCE_BYTES))
     doorstep.transport.write(codec.hello_frame(hello))
     kind, payload = await doorstep.frame()
+    expected = b""
+    if kind == frames.CHALLENGE and secret:
+        proof, expected = codec.proofs(secret, codec.hello_payload(hello), payload, node)
+        doorstep.transport.write(frames.frame(frames.PROOF, proof))
+        kind, payload = await doorstep.frame()
     if kind != frames.HELLO:
         raise codec.read_refusal((kind, payload))
     theirs = codec.read_hello(payload)
     codec.check_versions(hello, theirs)
-    return theirs
+    proven = hmac.compare_digest(theirs.proof, expected) if expected else authenticated(doorstep.transport)
+    return Dialled(doorstep, theirs, proven, bool(expected))
 
 
 # ---- whoever is dialled ------------------------------------------------------------------------------
 
 
-async def answer(doorstep: Doorstep, tls: ssl.SSLContext | None, judge: Callable[[Hello], Hello]) -> Hello:
-    """Who dialled us, once `judge` has said whom to answer as. It refuses by raising DatabaseError.
+async def answer(
+    doorstep: Doorstep, tls: ssl.SSLContext | None, node: int, secret: str, judge: Callable[[Hello, Standing], Hello]
+) -> Hello:
+    """Who dialled this `node`, once `judge` has said whom to answer as. It refuses by raising DatabaseError.
 
     Raises what went wrong, as DatabaseError; the dialler has been told, and the connection is closing.
     """
@@ -202,9 +241,12 @@ async def answer(doorstep: Doorstep, tls: ssl.SSLContext | None, judge: Callable
             kind, payload = await doorstep.frame()
             if kind != frames.HELLO:
                 raise frames.malformed("no hello")
-            theirs = codec.read_hello(payload)
+            theirs, proof = codec.read_hello(payload), b""
+            if theirs.nonce and secret:
+                proof = await _challenge(doorstep, secret, payload, node if theirs.cluster_id else 0)
+        standing = Standing.LOCAL if trusted(doorstep.transport) else Standing.UNKNOWN
         try:
-            mine = judge(theirs)
+            mine = judge(theirs, Standing.PROVEN if proof or authenticated(doorstep.transport) else standing)
         except DatabaseError as error:
             doorstep.transport.write(codec.refusal_frame(error))
             raise
@@ -213,8 +255,19 @@ async def answer(doorstep: Doorstep, tls: ssl.SSLContext | None, judge: Callable
         if isinstance(error, OSError):  # a timeout among them
             raise NetworkError(f"a node did not introduce itself: {error!r}", "08006") from error
         raise
-    doorstep.transport.write(codec.hello_frame(mine))
+    doorstep.transport.write(codec.hello_frame(replace(mine, proof=proof)))
     return theirs
+
+
+async def _challenge(doorstep: Doorstep, secret: str, hello: bytes, node: int) -> bytes:
+    """Our own proof of the key if the dialler's is right, else nothing."""
+    challenge = secrets.token_bytes(NONCE_BYTES)
+    doorstep.transport.write(frames.frame(frames.CHALLENGE, challenge))
+    kind, given = await doorstep.frame()
+    if kind != frames.PROOF:
+        raise frames.malformed("no proof")
+    expected, own = codec.proofs(secret, hello, challenge, node)
+    return own if hmac.compare_digest(given, expected) else b""
 
 
 async def _agree_on_tls(doorstep: Doorstep, tls: ssl.SSLContext | None) -> None:

@@ -329,6 +329,12 @@ class CatalogStore:
             return snapshot.role_named(name)
         return None
 
+    @property
+    def has_passwords(self) -> bool:
+        """Whether any role has a password."""
+        snapshot = next(iter(self._current.values()), None)  # every snapshot has all roles
+        return snapshot is not None and any(role.verifier for role in snapshot.roles())
+
     def refresh(self, snapshot: CatalogSnapshot) -> CatalogSnapshot:
         """The session's view on top of the newest committed snapshot; the same object when that is unchanged.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from shardforge.ids import ShardId
+from shardforge.keys import without_values
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 
@@ -45,6 +46,7 @@ def rows(session: Session, relation: dict[str, Any] | None) -> list[tuple[Any, .
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
     found = []
+    shown = bytes if session.access is None else without_values  # a bound is the beginning of a row's key
     sticky = session.instance.store.sticky
     for participant in session.instance.store.coordinator.router.shards:
         shard = participant.descriptor
@@ -54,8 +56,8 @@ def rows(session: Session, relation: dict[str, Any] | None) -> list[tuple[Any, .
         found.append(
             (
                 shard.id,
-                printed(shard.span.start, names),
-                printed(shard.span.end, names),
+                printed(shown(shard.span.start), names),
+                printed(shown(shard.span.end), names),
                 shard.epoch,
                 replica.lead,
                 ",".join(str(node) for node in replica.members.voters),

@@ -7,21 +7,19 @@ is guessed.
 
 from __future__ import annotations
 
-import ipaddress
-import re
 import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from shardforge.config import values
+from shardforge.config.values import MIB as MIB
+from shardforge.config.values import join_address as join_address
+from shardforge.config.values import size_in_bytes as size_in_bytes
+from shardforge.config.values import split_address as split_address
 from shardforge.errors import QueryError
 from shardforge.machine import core_count, memory_bytes
-
-MIB = 1024 * 1024
-LOCALITY_MAX = 256
-"""Characters of a locality."""
-_SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
 
 
 class ConfigError(QueryError):
@@ -31,172 +29,54 @@ class ConfigError(QueryError):
     default_sqlstate = "F0000"
 
 
+_SECONDS = values.integer(1, 86_400), "an integer from 1 to 86400"
+
+
 def key(default: Any, check: Callable[[Any], Any], expected: str, doc: str) -> Any:
     """A configuration key. `check` returns the value to keep, or raises ValueError."""
     metadata = {"check": check, "expected": expected, "doc": doc}
     return field(default=default, metadata=metadata)
 
 
-def _text(value: Any) -> str:
-    if not isinstance(value, str):
-        raise ValueError
-    return value
-
-
-_TAG = r"[A-Za-z][A-Za-z0-9_-]*=[A-Za-z0-9_.:-]+"
-
-
-def _locality(value: Any) -> str:
-    """Tags from the widest place to the narrowest, each key once."""
-    tags = _text(value).replace(" ", "")
-    if tags and not re.fullmatch(f"{_TAG}(,{_TAG})*", tags):
-        raise ValueError
-    keys = [tag.partition("=")[0] for tag in tags.split(",")]
-    if len(tags) > LOCALITY_MAX or len(set(keys)) < len(keys):
-        raise ValueError
-    return tags
-
-
-def _name(value: Any) -> str:
-    if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,62}", value):
-        raise ValueError
-    return value
-
-
-def _flag(value: Any) -> bool:
-    if isinstance(value, bool):
-        return value
-    if isinstance(value, str) and value.lower() in ("true", "false"):
-        return value.lower() == "true"
-    raise ValueError
-
-
-def _integer(low: int, high: int) -> Callable[[Any], int]:
-    def check(value: Any) -> int:
-        if isinstance(value, str) and re.fullmatch(r"-?\d+", value):
-            value = int(value)
-        if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-            raise ValueError
-        return value
-
-    return check
-
-
-_SECONDS = _integer(1, 86_400), "an integer from 1 to 86400"
-
-
-def _fraction(low: float, high: float) -> Callable[[Any], float]:
-    def check(value: Any) -> float:
-        if isinstance(value, bool) or not isinstance(value, int | float | str):
-            raise ValueError
-        number = float(value)
-        if not low <= number <= high:
-            raise ValueError
-        return number
-
-    return check
-
-
-def _choice(*options: str) -> Callable[[Any], str]:
-    def check(value: Any) -> str:
-        if value not in options:
-            raise ValueError
-        return str(value)
-
-    return check
-
-
-def _size(low: int) -> Callable[[Any], int]:
-    def check(value: Any) -> int:
-        return size_in_bytes(value, low)
-
-    return check
-
-
-def _size_or_none(low: int) -> Callable[[Any], int]:
-    def check(value: Any) -> int:
-        return 0 if value in (0, "0") and not isinstance(value, bool) else size_in_bytes(value, low)
-
-    return check
-
-
-def size_in_bytes(value: Any, low: int = 0) -> int:
-    """Bytes of "256MB", "64 KB" or a plain number of bytes; raises ValueError below `low` or when not a size."""
-    if isinstance(value, bool):
-        raise ValueError
-    if isinstance(value, int):
-        count = value
-    else:
-        match = re.fullmatch(r"(\d+)\s*([KMGT]?B)?", value.strip()) if isinstance(value, str) else None
-        if match is None:
-            raise ValueError
-        count = int(match[1]) * _SIZE_UNITS[match[2] or "B"]
-    if count < low:
-        raise ValueError
-    return count
-
-
-def _address(value: Any) -> str:
-    host, port = split_address(_text(value))
-    if not 0 <= port <= 65535:
-        raise ValueError
-    if re.fullmatch(r"[0-9.]+", host):
-        ipaddress.ip_address(host)
-    return value  # type: ignore[no-any-return]  # checked to be text above
-
-
-def split_address(value: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[v6]:port"; raises ValueError otherwise."""
-    match = re.fullmatch(r"(?:\[([0-9A-Fa-f:]+)\]|([A-Za-z0-9._*-]+)):(\d{1,5})", value)
-    if match is None:
-        raise ValueError(value)
-    return match[1] or match[2], int(match[3])
-
-
-def join_address(host: str, port: int) -> str:
-    """What `split_address` takes apart."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 @dataclass(frozen=True, slots=True)
 class ClusterConfig:
     """Who this node is and where it listens."""
 
-    name: str = key("shardforge", _name, "a name: a letter, then letters, digits, _ or -", "Name of the cluster.")
+    name: str = key("shardforge", values.name, "a name: a letter, then letters, digits, _ or -", "Name of the cluster.")
     node_id: int = key(
         0,
-        _integer(0, 65535),
+        values.integer(0, 65535),
         "an integer from 0 to 65535",
         "This node's id. 0: the cluster chooses one. Never use an id twice.",
     )
     bind_address: str = key(
         "127.0.0.1:5432",
-        _address,
+        values.address,
         'text like "127.0.0.1:5432"',
         "Where clients connect; port 0 picks a free one.",
     )
     advertise_address: str = key(
         "",
-        lambda v: v if v == "" else _address(v),
+        lambda v: v if v == "" else values.address(v),
         'text like "10.0.0.5:5432", or ""',
         "Where other nodes reach this one. Empty: bind_address.",
     )
     observer: bool = key(
         False,
-        _flag,
+        values.flag,
         "true or false",
         "Join as an observer, which holds every shard and never votes. It counts only when the node joins.",
     )
     locality: str = key(
         "",
-        _locality,
+        values.locality,
         'tags like "zone=a,host=h1", each key once, or ""',
         "The node's place, the widest first, such as zone=a,host=h1. Replicas are kept in different places.",
     )
-    data_directory: str = key("./data", _text, "a folder", "Everything this node keeps.")
+    data_directory: str = key("./data", values.text, "a folder", "Everything this node keeps.")
     processes: int = key(
         1,
-        lambda v: 0 if v == "auto" else _integer(0, 64)(v),
+        lambda v: 0 if v == "auto" else values.integer(0, 64)(v),
         'an integer from 0 to 64, or "auto"',
         'How many processes run SQL on this machine, each on a core of its own. 0 or "auto": half of the cores.',
     )
@@ -213,31 +93,31 @@ class RaftConfig:
 
     election_timeout_ms: int = key(
         150,
-        _integer(10, 60_000),
+        values.integer(10, 60_000),
         "an integer from 10 to 60000",
         "A follower that hears nothing from its leader for this long starts an election.",
     )
     heartbeat_interval_ms: int = key(
         50,
-        _integer(5, 10_000),
+        values.integer(5, 10_000),
         "an integer from 5 to 10000, below half of election_timeout_ms",
         "How often a leader tells its followers that it is alive. An idle shard does so half as often.",
     )
     snapshot_interval_entries: int = key(
         10_000,
-        _integer(100, 10**9),
+        values.integer(100, 10**9),
         "an integer from 100 to 1000000000",
         "A shard's data is written to its files after this many log entries, so that the log can be cut.",
     )
     max_log_entries: int = key(
         100_000,
-        _integer(1000, 10**9),
+        values.integer(1000, 10**9),
         "an integer from 1000 to 1000000000, not below snapshot_interval_entries",
         "A shard's log is cut when it holds more entries than this.",
     )
     max_snapshot_rate: int = key(
         64 * MIB,
-        _size(4 * MIB),
+        values.size(4 * MIB),
         'a size like "64MB", 4MB or more',
         "Bytes a second that a node accepts, on average, when replicas are copied to it.",
     )
@@ -249,37 +129,37 @@ class StorageConfig:
 
     engine: str = key(
         "rocksdb",
-        _choice("rocksdb", "memory"),
+        values.choice("rocksdb", "memory"),
         '"rocksdb" or "memory"',
         '"memory" loses everything when the node stops.',
     )
     compression: str = key(
         "lz4",
-        _choice("none", "lz4", "zstd", "snappy"),
+        values.choice("none", "lz4", "zstd", "snappy"),
         '"none", "lz4", "zstd" or "snappy"',
         "How data files are compressed.",
     )
     block_cache_size: int = key(
         256 * MIB,
-        _size(MIB),
+        values.size(MIB),
         'a size like "256MB", 1MB or more',
         "Cache of a node, shared by all its shards: half for file blocks, half for rows.",
     )
     write_buffer_size: int = key(
         64 * MIB,
-        _size(MIB),
+        values.size(MIB),
         'a size like "64MB", 1MB or more',
         "Memory for writes that are not yet in files, shared by all shards of a node.",
     )
     gc_retention_sec: int = key(
         600,
-        _integer(1, 30 * 86400),
+        values.integer(1, 30 * 86400),
         "an integer from 1 to 2592000",
         "Old row versions are kept this long. Reads of the past reach no further back.",
     )
     scrub_rate: int = key(
         0,
-        _size(0),
+        values.size(0),
         'a size like "1MB"',
         "Bytes a second that are read to find damaged files. 0: as many as read everything once a week.",
     )
@@ -291,23 +171,26 @@ class ReplicationConfig:
 
     factor: int = key(
         3,
-        _integer(1, 9),
+        values.integer(1, 9),
         "an odd integer from 1 to 9",
         "Voting replicas of each shard, as soon as there are that many nodes.",
     )
     down_after_sec: int = key(60, *_SECONDS, "A node that does not answer for this long is replaced by others.")
     consistency_level: str = key(
         "strong",
-        _choice("strong", "bounded", "eventual"),
+        values.choice("strong", "bounded", "eventual"),
         '"strong", "bounded" or "eventual"',
         "How old data may be. With bounded or eventual, every node answers read-only sessions itself.",
     )
     max_staleness_ms: int = key(
-        10_000, _integer(1, 86_400_000), "an integer from 1 to 86400000", "How old the data of a bounded read may be."
+        10_000,
+        values.integer(1, 86_400_000),
+        "an integer from 1 to 86400000",
+        "How old the data of a bounded read may be.",
     )
     async_replication: bool = key(
         False,
-        _flag,
+        values.flag,
         "true or false",
         "Answer COMMIT when the leader's own disk has it. Losing that node may then lose its last commits.",
     )
@@ -319,25 +202,28 @@ class ShardingConfig:
 
     strategy: str = key(
         "range",
-        _choice("hash", "range"),
+        values.choice("hash", "range"),
         '"hash" or "range"',
         "How rows of new tables are placed, unless the table says otherwise.",
     )
     initial_shard_count: int = key(
-        1, _integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
+        1, values.integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
     )
     max_shard_size: int = key(
-        512 * MIB, _size(MIB), 'a size like "512MB", 1MB or more', "A larger shard is split in two while it serves."
+        512 * MIB,
+        values.size(MIB),
+        'a size like "512MB", 1MB or more',
+        "A larger shard is split in two while it serves.",
     )
     max_shard_load: int = key(
         2500,
-        _integer(0, 1_000_000),
+        values.integer(0, 1_000_000),
         "an integer from 0 to 1000000",
         "A shard of another leader that gets more requests a second than this is split too. 0: never.",
     )
     merge_after_sec: int = key(
         300,
-        _integer(0, 86_400),
+        values.integer(0, 86_400),
         "an integer from 0 to 86400",
         "Neighbours that stay small for this long become one shard, unless they were split by hand. 0: never.",
     )
@@ -346,7 +232,7 @@ class ShardingConfig:
     )
     rebalance_threshold: float = key(
         0.2,
-        _fraction(0.01, 1.0),
+        values.fraction(0.01, 1.0),
         "a number from 0.01 to 1",
         "Shards move when a node holds more than this share above the average number of bytes.",
     )
@@ -357,40 +243,42 @@ class SqlConfig:
     """Limits of sessions."""
 
     query_timeout_sec: float = key(
-        0, _fraction(0, 86400), "a number from 0 to 86400", "statement_timeout of new sessions. 0: none."
+        0, values.fraction(0, 86400), "a number from 0 to 86400", "statement_timeout of new sessions. 0: none."
     )
-    max_connections: int = key(100, _integer(1, 10_000), "an integer from 1 to 10000", "More are refused (53300).")
+    max_connections: int = key(
+        100, values.integer(1, 10_000), "an integer from 1 to 10000", "More are refused (53300)."
+    )
     statement_cache_size: int = key(
-        1000, _integer(0, 100_000), "an integer from 0 to 100000", "How many statements keep their plans."
+        1000, values.integer(0, 100_000), "an integer from 0 to 100000", "How many statements keep their plans."
     )
     slow_statement_ms: int = key(
         1000,
-        _integer(-1, 86_400_000),
+        values.integer(-1, 86_400_000),
         "an integer from -1 to 86400000",
         "Statements that take longer go to query.log. -1: none, 0: all.",
     )
     work_memory: int = key(
         256 * MIB,
-        _size(MIB),
+        values.size(MIB),
         'a size like "256MB", 1MB or more',
         "Memory that one statement may use. Beyond it, sorts, joins and groups go on with temporary files.",
     )
     transaction_memory: int = key(
         0,
-        _size_or_none(16 * MIB),
+        values.size_or_none(16 * MIB),
         'a size like "2GB", 16MB or more, or 0',
         "Memory for the uncommitted writes of all sessions (53200 beyond it). 0: half of the machine's.",
     )
 
     transaction_stream_size: int = key(
         32 * MIB,
-        _size(MIB),
+        values.size(MIB),
         'a size like "32MB", 1MB or more',
         "Uncommitted writes of a transaction beyond this size go to their shards before the commit.",
     )
     python_functions: bool = key(
         False,
-        _flag,
+        values.flag,
         "true or false",
         "Whether superusers may make functions in Python. Such a function may do what the node's user may.",
     )
@@ -410,28 +298,28 @@ class SqlConfig:
 class ColumnsConfig:
     """The columnar copy that answers large queries."""
 
-    enabled: bool = key(True, _flag, "true or false", "Whether large queries are answered from a columnar copy.")
+    enabled: bool = key(True, values.flag, "true or false", "Whether large queries are answered from a columnar copy.")
     rows_min: int = key(
         5000,
-        _integer(0, 2**31 - 1),
+        values.integer(0, 2**31 - 1),
         "an integer from 0 to 2147483647",
         "A query that reads more rows than this goes on with columns, where it can.",
     )
     memory: int = key(
         0,
-        _size_or_none(64 * MIB),
+        values.size_or_none(64 * MIB),
         'a size like "2GB", 64MB or more, or 0',
         "Memory for the copy and its queries, which spill beyond it. 0: a quarter of the machine's.",
     )
     threads: int = key(
         0,
-        _integer(0, 1024),
+        values.integer(0, 1024),
         "an integer from 0 to 1024",
         "Threads for one large query. 0: one less than there are cores.",
     )
     spill_size: int = key(
         10 * 1024 * MIB,
-        _size(MIB),
+        values.size(MIB),
         'a size like "10GB", 1MB or more',
         "Disk space for what does not fit into the memory, and as much again for temporary files of statements.",
     )
@@ -453,19 +341,31 @@ class SecurityConfig:
 
     authentication: str = key(
         "trust-loopback",
-        _choice("trust-loopback", "scram-sha-256", "trust"),
+        values.choice("trust-loopback", "scram-sha-256", "trust"),
         '"trust-loopback", "scram-sha-256" or "trust"',
         "Who needs a password. trust-loopback: everybody but clients on the same machine.",
     )
-    tls_certificate: str = key("", _text, 'a PEM file, or ""', "The server's certificate chain. Empty: no TLS.")
-    tls_key: str = key("", _text, 'a PEM file, or ""', "The certificate's private key.")
+    tls_certificate: str = key("", values.text, 'a PEM file, or ""', "The server's certificate chain. Empty: no TLS.")
+    tls_key: str = key("", values.text, 'a PEM file, or ""', "The certificate's private key.")
     tls_ca: str = key(
         "",
-        _text,
+        values.text,
         'a PEM file, or ""',
         "The authority that signs the nodes' certificates. With it, nodes use mutual TLS.",
     )
-    tls_required: bool = key(False, _flag, "true or false", "Refuse connections without TLS.")
+    tls_required: bool = key(False, values.flag, "true or false", "Refuse connections without TLS.")
+    cluster_key_file: str = key(
+        "",
+        values.text,
+        'a file, or ""',
+        "The secret with which a new node joins a cluster, or founds one. Empty: a new cluster makes its own.",
+    )
+    require_cluster_key: bool = key(
+        True,
+        values.flag,
+        "true or false",
+        "false: any machine that reaches a node may join, and may speak as a member.",
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -474,20 +374,20 @@ class MonitoringConfig:
 
     metrics_port: int = key(
         0,
-        _integer(0, 65535),
+        values.integer(0, 65535),
         "an integer from 0 to 65535",
         "Prometheus metrics at http://<bind host>:<port>/metrics. 0: off.",
     )
     log_level: str = key(
         "info",
-        _choice("debug", "info", "warning", "error"),
+        values.choice("debug", "info", "warning", "error"),
         '"debug", "info", "warning" or "error"',
         "How much system.log tells.",
     )
-    enable_tracing: bool = key(False, _flag, "true or false", "Make an OpenTelemetry span of each statement.")
+    enable_tracing: bool = key(False, values.flag, "true or false", "Make an OpenTelemetry span of each statement.")
     otlp_endpoint: str = key(
         "",
-        _text,
+        values.text,
         'a URL, or ""',
         "Where spans are sent: a collector's address or a URL. Empty: see OTEL_EXPORTER_OTLP_ENDPOINT, or system.log.",
     )

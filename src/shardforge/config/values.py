@@ -1,0 +1,145 @@
+"""Checks of single settings. Each returns the value to keep, or raises ValueError."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable
+from typing import Any
+
+MIB = 1024 * 1024
+LOCALITY_MAX = 256
+"""Characters of a locality."""
+_SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
+
+
+def text(value: Any) -> str:
+    """Any text."""
+    if not isinstance(value, str):
+        raise ValueError
+    return value
+
+
+_TAG = r"[A-Za-z][A-Za-z0-9_-]*=[A-Za-z0-9_.:-]+"
+
+
+def locality(value: Any) -> str:
+    """Tags from the widest place to the narrowest, each key once."""
+    tags = text(value).replace(" ", "")
+    if tags and not re.fullmatch(f"{_TAG}(,{_TAG})*", tags):
+        raise ValueError
+    keys = [tag.partition("=")[0] for tag in tags.split(",")]
+    if len(tags) > LOCALITY_MAX or len(set(keys)) < len(keys):
+        raise ValueError
+    return tags
+
+
+def name(value: Any) -> str:
+    """A name of letters, digits, `_` and `-`."""
+    if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,62}", value):
+        raise ValueError
+    return value
+
+
+def flag(value: Any) -> bool:
+    """True or false."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str) and value.lower() in ("true", "false"):
+        return value.lower() == "true"
+    raise ValueError
+
+
+def integer(low: int, high: int) -> Callable[[Any], int]:
+    """A check for integers in a range."""
+
+    def check(value: Any) -> int:
+        if isinstance(value, str) and re.fullmatch(r"-?\d+", value):
+            value = int(value)
+        if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
+            raise ValueError
+        return value
+
+    return check
+
+
+def fraction(low: float, high: float) -> Callable[[Any], float]:
+    """A check for numbers in a range."""
+
+    def check(value: Any) -> float:
+        if isinstance(value, bool) or not isinstance(value, int | float | str):
+            raise ValueError
+        number = float(value)
+        if not low <= number <= high:
+            raise ValueError
+        return number
+
+    return check
+
+
+def choice(*options: str) -> Callable[[Any], str]:
+    """A check for one of some words."""
+
+    def check(value: Any) -> str:
+        if value not in options:
+            raise ValueError
+        return str(value)
+
+    return check
+
+
+def size(low: int) -> Callable[[Any], int]:
+    """A check for sizes of at least `low` bytes."""
+
+    def check(value: Any) -> int:
+        return size_in_bytes(value, low)
+
+    return check
+
+
+def size_or_none(low: int) -> Callable[[Any], int]:
+    """A check for 0, or sizes of at least `low` bytes."""
+
+    def check(value: Any) -> int:
+        return 0 if value in (0, "0") and not isinstance(value, bool) else size_in_bytes(value, low)
+
+    return check
+
+
+def size_in_bytes(value: Any, low: int = 0) -> int:
+    """Bytes of "256MB", "64 KB" or a plain number of bytes; raises ValueError below `low` or when not a size."""
+    if isinstance(value, bool):
+        raise ValueError
+    if isinstance(value, int):
+        count = value
+    else:
+        match = re.fullmatch(r"(\d+)\s*([KMGT]?B)?", value.strip()) if isinstance(value, str) else None
+        if match is None:
+            raise ValueError
+        count = int(match[1]) * _SIZE_UNITS[match[2] or "B"]
+    if count < low:
+        raise ValueError
+    return count
+
+
+def address(value: Any) -> str:
+    """A "host:port"."""
+    host, port = split_address(text(value))
+    if not 0 <= port <= 65535:
+        raise ValueError
+    if re.fullmatch(r"[0-9.]+", host):
+        ipaddress.ip_address(host)
+    return value  # type: ignore[no-any-return]  # checked to be text above
+
+
+def split_address(value: str) -> tuple[str, int]:
+    """Host and port of "host:port" or "[v6]:port"; raises ValueError otherwise."""
+    match = re.fullmatch(r"(?:\[([0-9A-Fa-f:]+)\]|([A-Za-z0-9._*-]+)):(\d{1,5})", value)
+    if match is None:
+        raise ValueError(value)
+    return match[1] or match[2], int(match[3])
+
+
+def join_address(host: str, port: int) -> str:
+    """What `split_address` takes apart."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,123 @@
+"""A node's copy of the cluster key, and the leading node's work of giving it to all members (`cluster.key`)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from shardforge.cluster.key import KEY_ROW, ClusterKey, KeyState, holds, may_require, replaces
+from shardforge.cluster.members import Member, present
+from shardforge.config import SecurityConfig
+from shardforge.errors import DatabaseError, StorageError
+from shardforge.ids import NodeId
+from shardforge.node.calls import NOTHING, Calls, Method
+from shardforge.node.reports import pack, unpack
+from shardforge.ports import Clock
+from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
+
+KEY_STATE: Final = Method("key.state", NOTHING, KeyState, seconds=2.0)
+GIVE_KEY: Final = Method("key.give", ClusterKey, NOTHING, seconds=5.0)
+ROUND_SECONDS: Final = 0.5
+SECRET_LETTERS_MIN: Final = 16
+
+log = logging.getLogger("shardforge.cluster")
+
+
+def configured_key(security: SecurityConfig) -> ClusterKey:
+    """The key in `security.cluster_key_file`, or an empty one. Raises StorageError F0000."""
+    if not security.cluster_key_file:
+        return ClusterKey()
+    setting = f"security.cluster_key_file = {security.cluster_key_file!r}"
+    try:
+        secret = Path(security.cluster_key_file).read_text(encoding="utf-8-sig").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        raise StorageError(f"{setting} cannot be read: {error}", "F0000") from error
+    if len(secret) < SECRET_LETTERS_MIN:
+        raise StorageError(
+            f"{setting} has fewer than {SECRET_LETTERS_MIN} characters",
+            "F0000",
+            hint="`shardforge cluster key` prints the key of a cluster. `openssl rand -hex 32` makes a new one.",
+        )
+    return ClusterKey(secret)
+
+
+class Keyring:
+    """Holds this node's key, and answers the leading node's calls about it."""
+
+    def __init__(
+        self,
+        key: ClusterKey,
+        calls: Calls,
+        keep: Callable[[ClusterKey], Awaitable[None]],
+        new_secret: Callable[[], str],
+    ) -> None:
+        """`keep` makes a key durable, and then lets the network use it."""
+        self.key = key
+        self._calls = calls
+        self._keep = keep
+        self._new_secret = new_secret
+        self._taking = asyncio.Lock()
+        calls.answer(KEY_STATE, self._on_state)
+        calls.answer(GIVE_KEY, self._on_give)
+
+    async def _on_state(self, _nothing: None) -> KeyState:
+        return self.key.state
+
+    async def _on_give(self, given: ClusterKey) -> None:
+        async with self._taking:
+            if replaces(given, self.key):
+                await self._keep(given)
+                self.key = given
+
+    async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
+        """On the leading node: return when every member requires the cluster's key."""
+        key = await self._stored(coordinator, clock, required=False)
+        if not key.required:
+            await self._give_to_all(key, members, clock)
+            key = await self._stored(coordinator, clock, required=True)
+            log.info("all members hold the cluster key, and nodes without it are refused from now on")
+        await self._give_to_all(key, members, clock)
+
+    async def _stored(self, coordinator: Coordinator, clock: Clock, *, required: bool) -> ClusterKey:
+        """The key in the meta shard. The first leading node stores its own, or a new one."""
+        key = ClusterKey()
+
+        async def write(transaction: Transaction) -> None:
+            nonlocal key
+            await transaction.lock([KEY_ROW], LockStrength.UPDATE, WaitPolicy.BLOCK)
+            row = await transaction.get(KEY_ROW)
+            found = self.key if row is None else unpack(row, ClusterKey)
+            key = ClusterKey(found.secret or self._new_secret(), found.required or required)
+            if row is None or key != found:
+                transaction.put(KEY_ROW, pack(key))
+
+        while True:
+            try:
+                await transact(coordinator, write)
+            except DatabaseError as error:
+                log.debug("the cluster key is not stored yet: %s", error)
+                await clock.sleep(ROUND_SECONDS)
+            else:
+                return key
+
+    async def _give_to_all(self, key: ClusterKey, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
+        holders: set[NodeId] = set()
+
+        async def give(node: NodeId) -> None:
+            try:
+                if not holds(await self._calls.to(node, KEY_STATE, None), key):
+                    await self._calls.to(node, GIVE_KEY, key)
+            except DatabaseError as error:  # it is down, or runs an older version
+                log.debug("node %d does not get the cluster key now: %s", node, error)
+            else:
+                holders.add(node)
+
+        while True:
+            await asyncio.gather(*(give(member.id) for member in present(members()) if member.id not in holders))
+            if holders and may_require(members(), holders):
+                return
+            await clock.sleep(ROUND_SECONDS)

@@ -1,0 +1,152 @@
+"""Only members get into a cluster that has a password, and members prove to each other that they are."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from shardforge.cluster.key import ClusterKey, replaces
+from shardforge.cluster.status import without_row_keys
+from shardforge.config import Config
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId
+from shardforge.node import Node
+from shardforge.node.joining import JOIN, Admission, JoinRequest
+from shardforge.node.reports import pack, unpack
+from shardforge.server.peer.network import PeerNetwork
+from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.peers import members, until
+
+SECRET = "0123456789abcdef-ours"
+OURS, THEIRS = ClusterKey(SECRET, required=True), ClusterKey("0123456789abcdef-theirs", required=True)
+TWO = NodeId(2)
+
+
+def echo(_node: NodeId, body: bytes) -> bytes:
+    return body
+
+
+def secured(**settings: object) -> Config:
+    return replace(MEMORY, security=replace(MEMORY.security, **settings))
+
+
+def with_key(folder: Path, secret: str) -> Config:
+    (folder / secret).write_text(secret + "\n")
+    return secured(cluster_key_file=str(folder / secret))
+
+
+async def joins(node: Node, config: Config = MEMORY) -> bool:
+    """Whether a new node is admitted, and then answers the cluster's calls. False: it is refused with 28000."""
+    config = replace(config, cluster=replace(config.cluster, observer=True))
+    newcomer = Node(config, seeds=[node.advertised])
+    try:
+        await newcomer.start()
+    except DatabaseError as error:
+        if error.sqlstate != "28000":
+            raise
+        return False
+    try:
+        await until(lambda: newcomer.id in node.controller.reports)
+    finally:
+        await newcomer.stop()
+    return True
+
+
+async def test_a_cluster_without_passwords_admits_anybody_and_one_with_a_password_only_its_key(tmp_path: Path) -> None:
+    async with running_node(with_key(tmp_path, SECRET)) as node:
+        assert await joins(node)
+        await run(session_of(node), "CREATE ROLE app LOGIN PASSWORD 'secret'")
+        assert not await joins(node)
+        assert not await joins(node, with_key(tmp_path, THEIRS.secret))
+        assert await joins(node, with_key(tmp_path, SECRET))
+
+
+async def test_one_setting_lets_anybody_join_again() -> None:
+    async with running_node(secured(require_cluster_key=False)) as node:
+        await run(session_of(node), "CREATE ROLE app LOGIN PASSWORD 'secret'")
+        assert await joins(node)
+
+
+async def test_a_stranger_cannot_claim_a_proof_and_a_proven_node_is_not_sent_the_secret(tmp_path: Path) -> None:
+    async with running_node(with_key(tmp_path, SECRET)) as node:
+        await run(session_of(node), "CREATE ROLE app LOGIN PASSWORD 'secret'")
+        request = pack(JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True, proven=True))
+        network = PeerNetwork(NodeId(0), "", random.Random(1))
+        with pytest.raises(DatabaseError, match="needs the cluster key"):
+            await network.ask(node.advertised, JOIN.name, request, 5)
+        network.use_key(OURS)
+        assert not unpack(await network.ask(node.advertised, JOIN.name, request, 5), Admission).key.secret
+        await network.close()
+
+
+async def test_an_open_cluster_warns_beyond_loopback(caplog: pytest.LogCaptureFixture) -> None:
+    logger = logging.getLogger("shardforge.cluster")
+    logger.addHandler(caplog.handler)
+    try:
+        async with running_node() as node:
+            await node.admitting.warn_if_open("127.0.0.1", node.clock)
+            assert "any machine" not in caplog.text
+            await node.admitting.warn_if_open("0.0.0.0", node.clock)
+            assert "any machine" in caplog.text
+            caplog.clear()
+            await run(session_of(node), "ALTER ROLE shardforge PASSWORD 'secret'")
+            await node.admitting.warn_if_open("0.0.0.0", node.clock)
+            assert "any machine" not in caplog.text
+    finally:
+        logger.removeHandler(caplog.handler)
+
+
+@pytest.mark.parametrize("other", [ClusterKey(), ClusterKey(THEIRS.secret), THEIRS])
+async def test_a_node_without_the_key_neither_calls_nor_is_called(other: ClusterKey) -> None:
+    async with members(1, 2) as [one, two]:
+        one.network.use_key(OURS)
+        two.network.use_key(other)
+        for caller, called in ((one, two), (two, one)):
+            called.network.serve("echo", echo)
+            with pytest.raises(DatabaseError, match="does not prove the cluster key"):
+                await caller.network.call(called.network.node, "echo", b"", 5)
+        with pytest.raises(DatabaseError, match="does not prove the cluster key"):
+            await two.network.open_splice(one.network.node, b"", asyncio.Protocol)
+
+
+async def test_a_connection_from_before_the_key_ends_when_the_key_is_required() -> None:
+    async with members(1, 2) as [one, two]:
+        two.network.serve("echo", echo)
+        assert await one.network.call(TWO, "echo", b"a", 5) == b"a"
+        two.network.use_key(ClusterKey(SECRET))
+        assert await one.network.call(TWO, "echo", b"b", 5) == b"b"
+        two.network.use_key(OURS)
+        await until(lambda: not one.network.connected(TWO))
+        with pytest.raises(DatabaseError, match="does not prove the cluster key"):
+            await one.network.call(TWO, "echo", b"c", 5)
+        one.network.use_key(OURS)
+        assert await one.network.call(TWO, "echo", b"d", 5) == b"d"
+
+
+def test_a_late_call_does_not_take_a_required_key_away() -> None:
+    assert replaces(OURS, ClusterKey(SECRET))
+    assert not replaces(ClusterKey(SECRET), OURS)
+    assert SECRET not in repr(OURS)
+
+
+async def test_bounds_of_shards_show_keys_of_rows_only_to_superusers() -> None:
+    private = b"private".hex()
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE ROLE nobody")
+        await run(session, "CREATE TABLE person (email text PRIMARY KEY) WITH (sharding = 'range')")
+        await run(session, "INSERT INTO person SELECT 'private' || n FROM generate_series(1, 500) n")
+        await node.operations.split(1, b"")
+        status = await node.operations.status()
+        assert private in str(status)
+        assert private not in str(without_row_keys(status))
+        assert private in str(await run(session, "SHOW SHARDS"))
+        await run(session, "SET ROLE nobody")
+        shown = str(await run(session, "SHOW SHARDS"))
+        assert "person" in shown
+        assert private not in shown
