@@ -38,7 +38,7 @@ class Evaluation:
     @property
     def catalog(self) -> CatalogFunctions:
         bench = self.bench
-        return CatalogFunctions(bench.catalog, bench.search_path, (bench.store.sequences, bench.sequences))
+        return CatalogFunctions(bench.catalog, bench.search_path, self, (bench.store.sequences, bench.sequences))
 
 
 class Bench:

@@ -31,8 +31,6 @@ DIFFERENT = {
     r"psql \l": "the reference server has databases of its own besides, and templates",
     r"psql \dL": "no procedural language can be called",
     r"psql \db": "tablespaces belong to the superuser of another name",
-    r"psql \sv rich": "a view's query is shown as it was written, with names resolved",
-    "sqlalchemy get_view_definition": "likewise",
     "asyncpg introspect_types": "rows of equal depth come in another order",
 }
 """Client's question -> why our answer is another."""

@@ -52,5 +52,5 @@ async def test_a_view_is_shown_with_schemas_where_its_names_need_them() -> None:
             await run(session, f"SET search_path = {path}")
             [(shown,)] = await run(session, "SELECT pg_get_viewdef('public.v'::regclass)")
             assert " ".join(shown.split()) == (
-                f"WITH x AS ( SELECT t.a FROM {name} ) SELECT x.a FROM x WHERE x.a ~ '\\d';"
+                f"WITH x AS ( SELECT t.a FROM {name} ) SELECT x.a FROM x WHERE (x.a ~ '\\d'::text);"
             )

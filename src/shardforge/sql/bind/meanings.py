@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from shardforge.sql.bind.ranges import RangeItem
     from shardforge.sql.bind.resolution import FunctionCandidate
-    from shardforge.sql.bind.scope import RangeColumn, Visible
-    from shardforge.sql.bind.tree import Expression
+    from shardforge.sql.bind.scope import Fields, RangeColumn, Visible
+    from shardforge.sql.bind.tree import ColumnId, Expression
 
 
 class Referent(NamedTuple):
@@ -38,3 +38,5 @@ class Meanings:
     """The function of each FuncCall, unless it is a cast or selects a field."""
     items: dict[int, RangeItem] = field(default_factory=dict)
     """The item of each node in FROM."""
+    shapes: dict[ColumnId, Fields] = field(default_factory=dict)
+    """The fields of the columns whose values are anonymous rows."""

@@ -55,7 +55,7 @@ class Shared:
         self.parameter_sites: dict[int, int] = {}
         self.literals: dict[int, tuple[Const, int]] = {}
         """Literals without a type yet, by id(), with their locations."""
-        self.shapes: dict[ColumnId, Fields] = {}
+        self.shapes: dict[ColumnId, Fields] = {} if env.meanings is None else env.meanings.shapes
         """Fields of columns whose values are anonymous rows."""
         self.collations: dict[ColumnId, str] = {}
         """Collations of tables' columns that have been given one."""

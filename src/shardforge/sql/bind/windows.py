@@ -34,21 +34,21 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
 NONDEFAULT, RANGE, ROWS, GROUPS = 0x1, 0x2, 0x4, 0x8
-_STARTS = {
+STARTS = {
     0x20: "unbounded_preceding",
     0x80: "unbounded_following",
     0x200: "current",
     0x800: "preceding",
     0x2000: "following",
 }
-_ENDS = {
+ENDS = {
     0x40: "unbounded_preceding",
     0x100: "unbounded_following",
     0x400: "current",
     0x1000: "preceding",
     0x4000: "following",
 }
-_EXCLUDES = {0x8000: "current row", 0x10000: "group", 0x20000: "ties"}
+EXCLUDES = {0x8000: "current row", 0x10000: "group", 0x20000: "ties"}
 
 
 def bind_window_call(
@@ -181,9 +181,9 @@ def _frame(scope: Scope, node: Node, options: int, order: tuple[SortKey, ...]) -
     mode = "rows" if options & ROWS else "groups" if options & GROUPS else "range"
     if not options & NONDEFAULT:
         return Frame()
-    start = next((word for bit, word in _STARTS.items() if options & bit), "unbounded_preceding")
-    end = next((word for bit, word in _ENDS.items() if options & bit), "current")
-    exclude = next((word for bit, word in _EXCLUDES.items() if options & bit), "")
+    start = next((word for bit, word in STARTS.items() if options & bit), "unbounded_preceding")
+    end = next((word for bit, word in ENDS.items() if options & bit), "current")
+    exclude = next((word for bit, word in EXCLUDES.items() if options & bit), "")
     if mode == "groups" and not order:
         raise scope.shared.error("GROUPS mode requires an ORDER BY clause", "42P20", location)
     offsets = [_offset(scope, node.get(key), mode, order) for key in ("startOffset", "endOffset")]

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
+from shardforge.sql.bind.names import UNNAMED
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -20,7 +21,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
 from shardforge.sql.ddl.view_ddl import columns_used, routines_used, types_used
-from shardforge.sql.ddl.view_query import UNNAMED, resolve_query, stored_text
+from shardforge.sql.ddl.view_query import resolve_query, stored_text
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
 SWITCHES: Final = {

@@ -14,6 +14,7 @@ from shardforge.sql.ddl.context import Node
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.variables import Meaning
+from shardforge.sql.stored.routines import has_block
 
 
 class BodyStatement(NamedTuple):
@@ -22,6 +23,7 @@ class BodyStatement(NamedTuple):
     node: Node
     names: NameUses
     bound: BoundStatement
+    environment: BindEnvironment
 
 
 def statements_of(routine: Routine, environment: BindEnvironment) -> Iterator[BodyStatement]:
@@ -35,9 +37,9 @@ def statements_of(routine: Routine, environment: BindEnvironment) -> Iterator[Bo
         meaning = Meaning(fragment.names, body.variables, {}, environment.catalog, preferred="column")
         known: list[int | None] = [variable.type for variable in body.variables]
         own = replace(environment, parameter_types=known, variables=meaning, names=names)
-        yield BodyStatement(node, names, bind_statement(node, own))
+        yield BodyStatement(node, names, bind_statement(node, own), own)
 
 
 def source_of(routine: Routine, texts: Sequence[str]) -> str:
     """The body with these statements, in its form."""
-    return "".join(f"{text};\n" for text in texts) if routine.source.endswith(";\n") else texts[0]
+    return "".join(f"{text};\n" for text in texts) if has_block(routine) else texts[0]

@@ -25,7 +25,7 @@ def uses_of(routine: Routine, environment: BindEnvironment) -> Uses | None:
     relations: set[int] = set()
     columns: set[tuple[int, int]] = set()
     others: set[int] = set()
-    for node, names, bound in statements_of(routine, environment):
+    for node, names, bound, _ in statements_of(routine, environment):
         named = {found.id for _, found in (*names.relations.values(), *names.row_functions.values())}
         relations |= named | set(_sequences(bound))
         columns |= set(columns_used(environment.catalog, bound, named)) | set(_columns_changed(bound))

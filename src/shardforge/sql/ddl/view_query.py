@@ -16,7 +16,7 @@ import msgspec
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import NameUses, bind_statement, resolve_type_name, tree
-from shardforge.sql.bind.names import column_name
+from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.catalog.descriptors import Policy, Routine, Table, View
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
@@ -27,15 +27,11 @@ from shardforge.sql.ddl.routine_bodies import BodyStatement, source_of, statemen
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.pgdata import extension_of
+from shardforge.sql.stored.printer.selects import VALUES_NAME
 from shardforge.sql.types.registry import extension_type
 
 if TYPE_CHECKING:
     from shardforge.sql.ddl.rules import RenamedRules
-
-UNNAMED = "?column?"
-"""The name of a column that has none."""
-VALUES_NAME = "*VALUES*"
-"""What PostgreSQL calls the rows of a VALUES that needs a name."""
 
 
 def resolve_query(ddl: Ddl, query: Node) -> tuple[Node, set[int], tree.Query]:

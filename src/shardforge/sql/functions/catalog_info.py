@@ -3,7 +3,7 @@
 `context.catalog` answers, by these methods (oids are ints; None means SQL's NULL):
 regclass_in(text), regclass_out(oid) and the same for regtype, regnamespace, regrole, regproc; table_is_visible(oid);
 get_expr(text, relation, pretty); get_constraintdef(oid, pretty); get_indexdef(oid, column, pretty);
-get_viewdef(oid, pretty); get_userbyid(oid); get_serial_sequence(table, column); obj_description(oid, catalog);
+get_viewdef(oid, pretty, width); get_userbyid(oid); get_serial_sequence(table, column); obj_description(oid, catalog);
 col_description(oid, column); shobj_description(oid, catalog); current_schemas(implicit);
 nextval(oid), currval(oid), lastval(), setval(oid, value, called). `context.session.instance.sizes` measures.
 has_privilege(kind, role, object, column, rights), has_role(role, other, rights).
@@ -158,7 +158,9 @@ def _viewdef_by_name(context: EvalContext, name: str, pretty: bool = False) -> A
 
 
 implements("pg_get_viewdef_name", "pg_get_viewdef_name_ext", context=True)(_viewdef_by_name)
-implements("pg_get_viewdef_wrap", context=True)(lambda context, oid, columns: context.catalog.get_viewdef(oid, True))
+implements("pg_get_viewdef_wrap", context=True)(
+    lambda context, oid, columns: context.catalog.get_viewdef(oid, True, columns)
+)
 
 
 @implements("pg_get_statisticsobjdef", context=True)

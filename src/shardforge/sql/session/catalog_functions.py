@@ -27,13 +27,14 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.descriptors import (
     Sequence as SequenceDescriptor,
 )
-from shardforge.sql.catalog.policies import limited_by
+from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
-from shardforge.sql.catalog.typenames import extension_name, visible_types
+from shardforge.sql.catalog.typenames import extension_name
+from shardforge.sql.ddl.routine_bodies import statements_of
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.comments import comment_on
 from shardforge.sql.session.object_descriptions import describe_object
@@ -43,22 +44,22 @@ from shardforge.sql.session.privilege_functions import has_privilege, has_role
 from shardforge.sql.session.search_objects import SearchObjects
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.partition_constraints import partition_constraint
-from shardforge.sql.stored.policies import is_query_text
-from shardforge.sql.stored.routines import body_text, options_text, standard_body
-from shardforge.sql.stored.rules import rule_text, ruled
+from shardforge.sql.stored.printer import Style, body_text, policy_text, rule_text, view_rule_text, view_text
+from shardforge.sql.stored.routines import options_text, quoted_body
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.stored.shown import Reader
 from shardforge.sql.stored.triggers import pretty_condition, trigger_text
 from shardforge.sql.types import oids
+from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.integers import regprocedure_text, written_oid
 from shardforge.sql.types.registry import (
     UNNAMED,
     array_of,
-    codec,
-    find_type,
-    format_type,
     type_by_oid,
     type_named,
 )
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
+from shardforge.sql.virtual.relations import rewrite_oid
+from shardforge.storedtypes import is_composite
 
 
 class CatalogFunctions(SearchObjects):
@@ -68,12 +69,14 @@ class CatalogFunctions(SearchObjects):
         self,
         snapshot: CatalogSnapshot,
         search_path: Sequence[str],
+        settings: TypeSettings,
         sequences: tuple[SequenceStore, SequenceState] | None = None,
     ) -> None:
         super().__init__(snapshot, search_path)
         self.access: Access | None = None
         """What limits the current user; None: nothing does."""
-        self._definitions = Definitions(snapshot, search_path)
+        self._reader = Reader(snapshot, search_path, settings)
+        self._definitions = Definitions(self._reader)
         self._labels: dict[int, dict[float, str]] = {}
         """Of enums met so far: value to label."""
         self._sequences = None if sequences is None else SequenceFunctions(*sequences)
@@ -86,7 +89,7 @@ class CatalogFunctions(SearchObjects):
 
     def regclass_out(self, oid: int) -> str:
         """The relation's name as SQL; the number for an oid that is none."""
-        return "-" if oid == 0 else self._definitions.name_by_id(oid) or str(oid)
+        return "-" if oid == 0 else self._reader.name_by_id(oid) or str(oid)
 
     def regtype_in(self, text: str) -> int:
         """The oid of the type that SQL's name for it means. Raises: 42704."""
@@ -116,24 +119,7 @@ class CatalogFunctions(SearchObjects):
 
     def format_type(self, oid: int, typmod: int | None) -> str:
         """The type's SQL name with its modifier, names of enums and row types among them; ??? for no type."""
-        if (oid >= ENUM_OIDS.start or oid in COMPOSITE_OIDS) and self.snapshot.type_by_id(oid) is None:
-            return UNNAMED
-        if oid in pgdata.EXTENSION_OIDS:
-            element = type_by_oid(oid).element
-            name = extension_name(element or oid, self.snapshot, self.search_path)
-            written = codec(element or oid).typmod_out if typmod is not None and typmod >= 0 else None
-            modifier = "" if written is None or typmod is None else written(typmod)
-            return UNNAMED if name is None else name + modifier + "[]" * bool(element)
-        if oid in DOMAIN_OIDS:
-            domain = self.snapshot.domain_by_id(oid)
-            return UNNAMED if domain is None else self._definitions.user_type_name(domain) + "[]" * (oid % 2)
-        if oid not in ROW_OIDS and (find_type(oid) is not None or oid == 0):
-            return visible_types(format_type(oid, typmod), self.snapshot, self.search_path)
-        relation = self.snapshot.parts.row_types.get(oid)
-        if relation is None:
-            return UNNAMED
-        name = self._definitions.name(relation)
-        return name if oid == relation.type_oid else f"{name}[]"
+        return self._reader.type_name(oid, typmod)
 
     # ---- enums -----------------------------------------------------------------------------------
 
@@ -188,7 +174,7 @@ class CatalogFunctions(SearchObjects):
     def _require_safe(self, enum: Enum, label: EnumLabel) -> None:
         if not self.snapshot.user_types.is_safe(enum, label):
             raise QueryError(
-                f'unsafe use of new value "{label.name}" of enum type {self._definitions.user_type_name(enum)}',
+                f'unsafe use of new value "{label.name}" of enum type {self._reader.type_name(enum.id)}',
                 "55P04",
                 hint="New enum values must be committed before they can be used.",
             )
@@ -285,7 +271,7 @@ class CatalogFunctions(SearchObjects):
 
     def visible(self, text: str) -> str:
         """Stored text as people read it."""
-        return self._definitions.visible(text)
+        return self._reader.visible(text)
 
     def quoted(self, name: str) -> str:
         """A name as SQL."""
@@ -312,12 +298,17 @@ class CatalogFunctions(SearchObjects):
         assert schema is not None, "a routine's schema exists while the routine does"
         word = "FUNCTION" if routine.kind == "f" else "PROCEDURE"
         head = f"CREATE OR REPLACE {word} {quote_qualified(schema.name, routine.name)}"
-        return head, f"{options_text(routine)}{body_text(routine)}\n"
+        return head, f"{options_text(routine)}{self.standard_body(routine.id) or quoted_body(routine)}\n"
 
     def standard_body(self, oid: int) -> str | None:
         """The body of a routine that is RETURN or BEGIN ATOMIC."""
         known = self.snapshot.routines.get(oid)
-        return None if known is None or not known.routine.standard_body else standard_body(known.routine)
+        if known is None or not known.routine.standard_body:
+            return None
+        routine = known.routine
+        return body_text(
+            self._reader, routine, lambda env: ((s.node, s.environment) for s in statements_of(routine, env))
+        )
 
     def routine_is_visible(self, oid: int) -> bool | None:
         """Whether no schema before it in the path has a routine of the same name and arguments."""
@@ -339,20 +330,23 @@ class CatalogFunctions(SearchObjects):
             return None
         relation, trigger = found
         table = relation if isinstance(relation, Table) else relation.as_table()
-        on = self._definitions.name(relation)
+        on = self._reader.relation_name(relation)
         if not pretty:
             on = quote_qualified(*self.snapshot.qualified_name(relation))
         function = extension_name(trigger.routine, self.snapshot, self.search_path)
         function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
-        referenced = self._definitions.name_by_id(trigger.constraint_table) or ""
+        referenced = self._reader.name_by_id(trigger.constraint_table) or ""
         if pretty and trigger.condition is not None:
             trigger = replace(trigger, condition=pretty_condition(table, trigger.condition))
         return self.visible(trigger_text(table, trigger, on, function, referenced))
 
     def get_ruledef(self, oid: int, pretty: bool) -> str | None:
         """A rule as a statement."""
-        found = next(((relation, rule) for relation, rule in ruled(self.snapshot) if rule.oid == oid), None)
-        return None if found is None else rule_text(self.snapshot, *found, pretty=pretty)
+        for relation, rule in ruled(self.snapshot):
+            if rule.oid == oid:
+                return rule_text(self._reader, relation, rule, Style(pretty))
+        view = next((relation for relation, _ in self.snapshot.queries() if rewrite_oid(relation.id) == oid), None)
+        return None if view is None else view_rule_text(self._reader, view, Style(pretty))
 
     # ---- visibility ------------------------------------------------------------------------------
 
@@ -386,9 +380,10 @@ class CatalogFunctions(SearchObjects):
         if isinstance(found, IndexRelation):
             found = found.table
         if not isinstance(found, Table) or (found.bound is not None and found.bound.text == text):
-            return self._definitions.visible(text)
-        if is_query_text(text):
-            return text
+            return self._reader.visible(text)
+        for policy, place in queries_of(found):
+            if getattr(policy, place).query == text:
+                return policy_text(self._reader, getattr(policy, place), Style(pretty))
         return self._definitions.expression(found, text, pretty=pretty)
 
     def row_security_active(self, relation: int) -> bool:
@@ -452,12 +447,12 @@ class CatalogFunctions(SearchObjects):
             return quote_identifier(names[index.include[extra]])
         return ""
 
-    def get_viewdef(self, oid: int, pretty: bool) -> str | None:
+    def get_viewdef(self, oid: int, pretty: bool, width: int = 0) -> str | None:
         """A view's query."""
         found = self.snapshot.relation_by_id(oid)
-        if isinstance(found, Table):
-            found = found.query
-        return self._definitions.view(found) if isinstance(found, View) else None
+        if isinstance(found, View) or (isinstance(found, Table) and found.query is not None):
+            return view_text(self._reader, found, Style(pretty, width=width))
+        return None
 
     def get_userbyid(self, oid: int) -> str:
         """A role's name."""

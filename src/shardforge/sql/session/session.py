@@ -182,7 +182,7 @@ class Session:
         if known is None or self._functions_for is not names:
             self._functions_for = names
             if known is None or known.snapshot is not names.catalog or known.search_path != names.path:
-                known = CatalogFunctions(names.catalog, names.path, (self.numbers, self.sequences))
+                known = CatalogFunctions(names.catalog, names.path, self.settings, (self.numbers, self.sequences))
                 self._catalog_functions = known
             known.access = names.access
         return known

@@ -1,8 +1,9 @@
-"""Definitions as the catalog stores them and as people read them: expressions as text, and the text as expressions.
+"""Definitions as the catalog stores them and as people read them.
 
 expressions   a stored expression as a bound tree, and the columns that it uses
-ruleutils     a bound tree as SQL text that means the same
+ruleutils     a bound expression as the text that is stored
+shown         names and stored text under a session's search path
+definitions   constraints, indexes and defaults as `pg_get_constraintdef` and its kin show them
+printer       views, rules, policies and bodies of routines as `pg_get_viewdef` and its kin show them
 chosen_names  names for indexes and constraints that were given none
-definitions   constraints, indexes, views and defaults as `pg_get_constraintdef` and its kin show them
-functions     what SQL functions ask of the catalog
 """

@@ -1,4 +1,4 @@
-"""Definitions as SQL text: what pg_get_indexdef, pg_get_constraintdef, pg_get_viewdef and pg_get_expr show.
+"""Definitions as SQL text: what pg_get_indexdef, pg_get_constraintdef and pg_get_expr show.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """
@@ -19,20 +19,15 @@ from shardforge.sql.catalog.descriptors import (
     IndexColumn,
     Table,
     Trigger,
-    UserType,
-    View,
 )
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
-from shardforge.sql.catalog.object_names import collation_name, visible_objects
+from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
-from shardforge.sql.catalog.typenames import hidden_schema, user_type_name, visible_types
+from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.expressions import bind_stored, columns_of
-from shardforge.sql.stored.layout import laid_out
-from shardforge.sql.stored.ruleutils import expression_text, visible_names
-from shardforge.sql.stored.shown import plain_strings, without_schemas
-from shardforge.storedtypes import is_composite
+from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.stored.shown import Reader
 
 _COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
 _ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
@@ -101,41 +96,19 @@ def _timing(constraint: Index | ForeignKey | Trigger) -> str:
 class Definitions:
     """Definitions as a session sees them: names are qualified where its search path does not find them."""
 
-    def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str]) -> None:
-        self._snapshot = snapshot
-        self._search_path = search_path
-
-    def name(self, relation: Relation) -> str:
-        """The relation's name as SQL, with its schema when the bare name would not mean it."""
-        if self._snapshot.is_visible(relation, self._search_path):
-            return quote_identifier(relation.name)
-        return quote_qualified(*self._snapshot.qualified_name(relation))
-
-    def name_by_id(self, oid: int) -> str | None:
-        """`name` of an oid, or None."""
-        relation = self._snapshot.relation_by_id(oid)
-        if relation is not None:
-            return self.name(relation)
-        composite = self._snapshot.type_by_id(oid) if is_composite(oid) else None
-        return None if composite is None else self.user_type_name(composite)
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self._snapshot = reader.catalog
+        self._search_path = reader.search_path
 
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""
         shown = _pretty(text, _shape(table), _Same(table)) if pretty else text
-        return self.visible(shown)
-
-    def visible(self, text: str) -> str:
-        """Stored text with names instead of oids."""
-        text = visible_types(visible_names(text, self.name_by_id), self._snapshot, self._search_path)
-        return plain_strings(text)
+        return self._reader.visible(shown)
 
     def collation(self, kept: str) -> str:
-        """`name` of what a column keeps of a collation."""
+        """The name of what a column keeps of a collation."""
         return collation_name(self._snapshot, kept, self._search_path)
-
-    def user_type_name(self, found: UserType) -> str:
-        """`name` of an enum or domain."""
-        return user_type_name(found, self._snapshot, self._search_path)
 
     # ---- indexes ---------------------------------------------------------------------------------
 
@@ -151,7 +124,7 @@ class Definitions:
     def index(self, table: Table, index: Index, *, pretty: bool = False, qualified: bool = True) -> str:
         """CREATE INDEX as a statement."""
         columns = [self._index_element(table, index, part, pretty=pretty) for part in index.columns]
-        on = quote_qualified(*self._snapshot.qualified_name(table)) if qualified else self.name(table)
+        on = quote_qualified(*self._snapshot.qualified_name(table)) if qualified else self._reader.relation_name(table)
         if table.partitioning is not None:
             on = f"ONLY {on}"
         unique = "UNIQUE " if index.admits_once else ""
@@ -209,7 +182,11 @@ class Definitions:
         name = quote_qualified(None if schema is None else schema.name, found.name)
         kinds = [word for letter, word in _COUNTED.items() if letter in found.kinds]
         some = f" ({', '.join(kinds)})" if 0 < len(kinds) < len(_COUNTED) else ""
-        return f"CREATE STATISTICS {name}{some} ON {counted} FROM {self.name(table)}", counted, expressions
+        return (
+            f"CREATE STATISTICS {name}{some} ON {counted} FROM {self._reader.relation_name(table)}",
+            counted,
+            expressions,
+        )
 
     # ---- constraints -----------------------------------------------------------------------------
 
@@ -252,7 +229,7 @@ class Definitions:
         assert target is not None, "a referenced table cannot be dropped alone"
         text = (
             f"FOREIGN KEY ({_column_list(table, key.columns)}) REFERENCES"
-            f" {self.name(target)}({_column_list(target, key.target_columns)})"
+            f" {self._reader.relation_name(target)}({_column_list(target, key.target_columns)})"
         )
         if key.match_full:
             text += " MATCH FULL"
@@ -271,7 +248,7 @@ class Definitions:
         if pretty:
             bound = bind_stored(value_table(domain.type_oid, domain.typmod), text)
             text = expression_text(over_value(bound), {}, pretty=True)
-        return f"CHECK ({self.visible(text)})" + ("" if check.validated else " NOT VALID")
+        return f"CHECK ({self._reader.visible(text)})" + ("" if check.validated else " NOT VALID")
 
     def constraint(self, oid: int, *, pretty: bool = False) -> str | None:
         """The clause of the constraint with an oid."""
@@ -288,18 +265,6 @@ class Definitions:
         if isinstance(part, Check):
             return self.check(holder, part, pretty=pretty)
         return self.foreign_key(holder, part)
-
-    # ---- views -----------------------------------------------------------------------------------
-
-    def view(self, view: View) -> str:
-        """The view's query."""
-        text = visible_objects(view.query, self._snapshot, self._search_path)
-        return f"{laid_out(plain_strings(without_schemas(text, self._is_found, self._search_path)))};"
-
-    def _is_found(self, schema: str, name: str) -> bool:
-        """Whether the bare name of a relation means the one in that schema."""
-        found = self._snapshot.relation(None, name, self._search_path)
-        return found is not None and self._snapshot.qualified_name(found) == (schema, name)
 
 
 def _column_name(table: Table, column_id: int) -> str:

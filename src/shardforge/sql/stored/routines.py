@@ -20,10 +20,8 @@ NAME_LISTS: Final = frozenset(
 _LISTED: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,][^,]*)')
 
 
-def body_text(routine: Routine) -> str:
-    """What follows the options: AS with the source in dollar quotes, or the body of SQL's standard."""
-    if routine.standard_body:
-        return standard_body(routine)
+def quoted_body(routine: Routine) -> str:
+    """AS with the source in dollar quotes."""
     library = f"{quote_literal(routine.library)}, " if routine.library else ""
     tag = "$function" if routine.kind == "f" else "$procedure"
     while tag in routine.source:
@@ -31,9 +29,14 @@ def body_text(routine: Routine) -> str:
     return f"AS {library}{tag}${routine.source}{tag}$"
 
 
+def has_block(routine: Routine) -> bool:
+    """Whether a body of SQL's standard is BEGIN ATOMIC, and not RETURN."""
+    return not routine.source or routine.source.endswith(";\n")
+
+
 def standard_body(routine: Routine) -> str:
-    """RETURN or BEGIN ATOMIC."""
-    if routine.source and not routine.source.endswith(";\n"):
+    """RETURN or BEGIN ATOMIC, as it is stored."""
+    if not has_block(routine):
         return f"RETURN {routine.source.removeprefix('SELECT ')}"
     lines = "".join(f" {line}\n" for line in routine.source.splitlines())
     return f"BEGIN ATOMIC\n{lines}END"

@@ -3,8 +3,7 @@
 The rows that the statement is about become a subquery, whose columns are called `old.x` and `new.x`. The action is
 joined with it. So an action runs once for all rows, and sees what PostgreSQL's rewriter lets it see: values of `new`
 are computed anew each time.
-Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteRuleAction, rewriteTargetListIU), ruleutils.c
-(make_ruledef).
+Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteRuleAction, rewriteTargetListIU).
 """
 
 from __future__ import annotations
@@ -18,12 +17,12 @@ from shardforge.sql.bind.literal_rows import ordinary
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.tables import column_default
 from shardforge.sql.catalog.descriptors import Column, Table, View
-from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
-from shardforge.sql.catalog.rules import EVENTS, Rule
+from shardforge.sql.catalog.quoting import quote_qualified
+from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.parse import parse_expression, parse_type_name
-from shardforge.sql.types.registry import format_type
+from shardforge.sql.stored.ruleutils import format_type
 
 Node = dict[str, Any]
 ROWS: Final = "*RULE*"
@@ -400,7 +399,7 @@ def without_rules(node: Node) -> Node:
     return {kind: {**inner, "relation": {**inner["relation"], "unruled": True}}}
 
 
-# ---- as people read them -------------------------------------------------------------------------
+# ---- finding rules -------------------------------------------------------------------------------
 
 
 def ruled(catalog: CatalogSnapshot) -> Iterator[tuple[Table | View, Rule]]:
@@ -409,16 +408,3 @@ def ruled(catalog: CatalogSnapshot) -> Iterator[tuple[Table | View, Rule]]:
     for relation in relations:
         for rule in relation.rules:
             yield relation, rule
-
-
-def rule_text(catalog: CatalogSnapshot, relation: Table | View, rule: Rule, *, pretty: bool = False) -> str:
-    """CREATE RULE as a statement."""
-    schema, name = catalog.qualified_name(relation)
-    shown = quote_identifier(name) if pretty else quote_qualified(schema, name)
-    text = f"CREATE RULE {quote_identifier(rule.name)} AS\n    ON {EVENTS[rule.event]} TO {shown}"
-    if rule.condition is not None:
-        text += f"\n   WHERE {rule.condition}"
-    text += " DO INSTEAD " if rule.instead else " DO "
-    if len(rule.actions) > 1:
-        return text + "( " + "".join(f"{action};\n" for action in rule.actions) + ");"
-    return text + (f" {rule.actions[0]}" if rule.actions else "NOTHING") + ";"

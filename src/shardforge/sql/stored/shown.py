@@ -1,13 +1,21 @@
-"""Stored text as people read it: PostgreSQL shows strings without escapes, and names without needless schemas."""
+"""Names and stored text as a session reads them: without needless schemas, and strings without escapes."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
 
-from shardforge.sql.parse import parse
-from shardforge.sql.parse.deparse import deparse_statement
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
+from shardforge.sql.catalog.typenames import extension_name, user_type_name, visible_types
+from shardforge.sql.stored.ruleutils import visible_names
+from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.registry import UNNAMED, codec, find_type, format_type, type_by_oid
+from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 
 _STRING: Final = re.compile(r"""(?<![\w"$])E'((?:[^'\\]|\\.|'')*)'|'(?:[^']|'')*'|"(?:[^"]|"")*\"""", re.DOTALL)
 
@@ -19,41 +27,58 @@ def plain_strings(text: str) -> str:
     return _STRING.sub(lambda m: m[0] if m[1] is None else "'" + m[1].replace("\\\\", "\\") + "'", text)
 
 
-def without_schemas(query: str, is_found: Callable[[str, str], bool], path: Sequence[str]) -> str:
-    """A query with the schemas of its relations left out, where `is_found` says that the bare name means the same, and
-    those of its functions, operators and types, where they are on the path."""
-    [statement] = parse(query)
-    ctes = set[str]()
-    changed = False
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """The session that reads a definition. A name has its schema where the search path would not find it."""
 
-    def collect(node: Any) -> None:
-        if isinstance(node, dict):
-            if "ctename" in node:
-                ctes.add(node["ctename"])
-            for inner in node.values():
-                collect(inner)
-        elif isinstance(node, list):
-            for inner in node:
-                collect(inner)
+    catalog: CatalogSnapshot
+    search_path: Sequence[str]
+    settings: TypeSettings
+    """They decide how constants are written, and know the labels of enums."""
 
-    def visit(node: Any) -> Any:
-        nonlocal changed
-        if isinstance(node, list):
-            return [visit(inner) for inner in node]
-        if not isinstance(node, dict):
-            return node
-        schema, name = node.get("schemaname"), node.get("relname")
-        found = {key: visit(inner) for key, inner in node.items()}
-        if schema is not None and name is not None and name not in ctes and is_found(schema, name):
-            del found["schemaname"]
-            changed = True
-        key = "name" if "rexpr" in node else "names" if "typemod" in node else "funcname"
-        named = node.get(key, ())
-        if len(named) == 2 and named[0]["String"]["sval"] in path and named[0]["String"]["sval"] != "pg_catalog":
-            found[key] = named[1:]
-            changed = True
-        return found
+    def relation_name(self, relation: Relation, *, qualified: bool = False) -> str:
+        """A relation's name as SQL. `qualified`: with its schema in any case."""
+        if not qualified and self.catalog.is_visible(relation, self.search_path):
+            return quote_identifier(relation.name)
+        schema, name = self.catalog.qualified_name(relation)
+        is_own = schema.startswith(TEMPORARY_PREFIX) and schema in self.search_path
+        return quote_qualified("pg_temp" if is_own else schema, name)
 
-    collect(statement.node)
-    tree = visit(statement.node)
-    return deparse_statement(tree) if changed else query
+    def name_by_id(self, oid: int) -> str | None:
+        """The name of the relation or composite type with an oid."""
+        relation = self.catalog.relation_by_id(oid)
+        if relation is not None:
+            return self.relation_name(relation)
+        composite = self.catalog.type_by_id(oid) if is_composite(oid) else None
+        return None if composite is None else user_type_name(composite, self.catalog, self.search_path)
+
+    def type_name(self, oid: int, typmod: int | None = -1) -> str:
+        """A type's name with its modifier, as format_type gives it; ??? for no type."""
+        catalog = self.catalog
+        if (oid >= ENUM_OIDS.start or oid in COMPOSITE_OIDS) and catalog.type_by_id(oid) is None:
+            return UNNAMED
+        if oid in pgdata.EXTENSION_OIDS:
+            element = type_by_oid(oid).element
+            name = extension_name(element or oid, catalog, self.search_path)
+            written = codec(element or oid).typmod_out if typmod is not None and typmod >= 0 else None
+            modifier = "" if written is None or typmod is None else written(typmod)
+            return UNNAMED if name is None else name + modifier + "[]" * bool(element)
+        if oid in DOMAIN_OIDS:
+            domain = catalog.domain_by_id(oid)
+            return UNNAMED if domain is None else user_type_name(domain, catalog, self.search_path) + "[]" * (oid % 2)
+        if oid not in ROW_OIDS and (find_type(oid) is not None or oid == 0):
+            return visible_types(format_type(oid, typmod), catalog, self.search_path)
+        relation = catalog.parts.row_types.get(oid)
+        return UNNAMED if relation is None else self.relation_name(relation) + "[]" * (oid != relation.type_oid)
+
+    def schema_of(self, oid: int, schema_id: int) -> str:
+        """The schema of a function or operator. `schema_id`: that of a user's own, else 0."""
+        extension = self.catalog.extensions.owner_of(oid)
+        schema = self.catalog.schema_by_id(schema_id if extension is None else extension.schema_id)
+        if schema is not None:
+            return schema.name
+        return pgdata.INFORMATION_SCHEMA if oid in pgdata.INFORMATION_OIDS else "pg_catalog"
+
+    def visible(self, text: str) -> str:
+        """Stored text with names instead of oids."""
+        return plain_strings(visible_types(visible_names(text, self.name_by_id), self.catalog, self.search_path))

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.stored.shown import Reader
 
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
@@ -76,6 +77,11 @@ def rows_of(name: str, schema: str = "pg_catalog") -> Callable[[Make], Make]:
         return make
 
     return register
+
+
+def reader_of(ctx: VirtualContext) -> Reader:
+    """The session, as the reader of definitions."""
+    return Reader(ctx.snapshot, ctx.search_path, ctx.settings)
 
 
 def lines_of(name: str) -> list[list[str]]:

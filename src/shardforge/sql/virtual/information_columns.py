@@ -12,7 +12,7 @@ from shardforge.sql.bind.view_targets import updatable_columns
 from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.definitions import Definitions, columns_in
-from shardforge.sql.virtual.base import Record, all_tables, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.information_types import collation_facts, facts_below, type_facts
 from shardforge.sql.virtual.listings import schema_name
@@ -22,7 +22,7 @@ from shardforge.sql.virtual.listings import schema_name
 def columns(ctx: VirtualContext) -> Iterator[Record]:
     """Columns of tables and views, the catalog's included."""
     owned = {s.owned_by: s for s in ctx.snapshot.sequences() if s.identity}
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
+    definitions = Definitions(reader_of(ctx))
     database = ctx.snapshot.database.name
     for (schema, name), virtual in all_tables().items():
         for column in virtual.columns:

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.listings import schema_name
@@ -133,7 +133,7 @@ def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("check_constraints", INFORMATION)
 def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """CHECK constraints, and NOT NULL in their form."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
+    definitions = Definitions(reader_of(ctx))
     for table in ctx.snapshot.tables():
         place = _place(ctx, table, "constraint")
         for check in table.checks:
@@ -147,7 +147,7 @@ def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 "constraint_catalog": ctx.snapshot.database.name,
                 "constraint_schema": schema_name(ctx, domain.schema_id),
                 "constraint_name": check.name,
-                "check_clause": f"({definitions.visible(check.expression)})",
+                "check_clause": f"({reader_of(ctx).visible(check.expression)})",
             }
 
 

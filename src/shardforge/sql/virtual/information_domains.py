@@ -9,10 +9,9 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
-from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION
 from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
@@ -21,7 +20,6 @@ from shardforge.sql.virtual.listings import schema_name
 @rows_of("domains", INFORMATION)
 def domains(ctx: VirtualContext) -> Iterator[Record]:
     """Domains, with the types below them."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
     database = ctx.snapshot.database.name
     for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         facts = facts_below(ctx, domain)
@@ -34,7 +32,7 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
             "domain_name": domain.name,
             **facts,
             **collation_facts(ctx, domain.collation or ("C" if domain.type_oid == oids.NAME else "")),
-            "domain_default": None if domain.default is None else definitions.visible(domain.default),
+            "domain_default": None if domain.default is None else reader_of(ctx).visible(domain.default),
             "dtd_identifier": "1",
         }
 

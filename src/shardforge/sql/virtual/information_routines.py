@@ -14,8 +14,7 @@ from shardforge.sql.catalog.descriptors import Routine, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import INPUT_MODES, row_of
 from shardforge.sql.catalog.typenames import relations_named, routines_named
-from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.information_types import type_names
 from shardforge.sql.virtual.listings import schema_name
@@ -81,7 +80,7 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
 def parameters(ctx: VirtualContext) -> Iterator[Record]:
     """The parameters of every routine, and the columns of RETURNS TABLE."""
     type_of = cache(partial(type_names, ctx))
-    visible = Definitions(ctx.snapshot, ctx.search_path).visible
+    visible = reader_of(ctx).visible
     for schema, row in _procs(ctx):
         specific = _named(ctx, "specific", schema, _specific_name(row.proname, row.oid))
         types = row.proallargtypes or row.proargtypes

@@ -13,9 +13,9 @@ from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import DATABASE_OWNER
-from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, all_tables, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
 
 INFORMATION: Final = "information_schema"
@@ -76,14 +76,13 @@ def tables(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("views", INFORMATION)
 def views(ctx: VirtualContext) -> Iterator[Record]:
     """Views, and whether they can be written through."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
     for view in ctx.snapshot.views():
         updatable = yes_no(is_updatable(ctx.snapshot, view))
         yield {
             "table_catalog": ctx.snapshot.database.name,
             "table_schema": schema_name(ctx, view.schema_id),
             "table_name": view.name,
-            "view_definition": definitions.view(view),
+            "view_definition": view_text(reader_of(ctx), view, Style()),
             "check_option": view.check_option.upper() or "NONE",
             "is_updatable": updatable,
             "is_insertable_into": updatable,

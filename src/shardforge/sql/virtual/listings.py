@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.stored.rules import rule_text, ruled
-from shardforge.sql.virtual.base import Record, all_tables, rows_of
+from shardforge.sql.stored.printer import Style, rule_text, view_text
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 
 
@@ -53,7 +54,7 @@ def pg_tables(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_indexes")
 def pg_indexes(ctx: VirtualContext) -> Iterator[Record]:
     """Indexes with their definitions."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
+    definitions = Definitions(reader_of(ctx))
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             yield {
@@ -67,13 +68,12 @@ def pg_indexes(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_views")
 def pg_views(ctx: VirtualContext) -> Iterator[Record]:
     """Views with their queries."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
     for view in ctx.snapshot.views():
         yield {
             "schemaname": schema_name(ctx, view.schema_id),
             "viewname": view.name,
             "viewowner": owner_name(ctx, view.owner),
-            "definition": definitions.view(view),
+            "definition": view_text(reader_of(ctx), view, Style()),
         }
 
 
@@ -85,14 +85,13 @@ def pg_rules(ctx: VirtualContext) -> Iterator[Record]:
             "schemaname": schema_name(ctx, relation.schema_id),
             "tablename": relation.name,
             "rulename": rule.name,
-            "definition": rule_text(ctx.snapshot, relation, rule),
+            "definition": rule_text(reader_of(ctx), relation, rule, Style()),
         }
 
 
 @rows_of("pg_matviews")
 def pg_matviews(ctx: VirtualContext) -> Iterator[Record]:
     """Materialized views with their queries."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
     for table in ctx.snapshot.tables():
         if table.query is not None:
             yield {
@@ -101,7 +100,7 @@ def pg_matviews(ctx: VirtualContext) -> Iterator[Record]:
                 "matviewowner": owner_name(ctx, table.owner),
                 "hasindexes": bool(visible_indexes(table)),
                 "ispopulated": table.populated,
-                "definition": definitions.view(table.query),
+                "definition": view_text(reader_of(ctx), table, Style()),
             }
 
 

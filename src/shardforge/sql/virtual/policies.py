@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.descriptors import View
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.stored.policies import condition_text
+from shardforge.sql.stored.printer import Style, policy_text
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
 
 _WORDS: Final = {"*": "ALL", "r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "DELETE"}
@@ -18,7 +17,7 @@ _WORDS: Final = {"*": "ALL", "r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "
 
 @rows_of("pg_policy")
 def pg_policy(ctx: VirtualContext) -> Iterator[Record]:
-    """Policies of row security."""
+    """Policies of row security. Their conditions are stored queries, which pg_get_expr prints."""
     for table in ctx.snapshot.tables():
         for policy in table.policies:
             yield {
@@ -28,19 +27,17 @@ def pg_policy(ctx: VirtualContext) -> Iterator[Record]:
                 "polcmd": policy.command,
                 "polpermissive": policy.permissive,
                 "polroles": Array(policy.roles or (0,)),
-                "polqual": condition_text(ctx.snapshot, ctx.settings, table, policy.using),
-                "polwithcheck": condition_text(ctx.snapshot, ctx.settings, table, policy.check),
+                "polqual": None if policy.using is None else policy.using.query,
+                "polwithcheck": None if policy.check is None else policy.check.query,
             }
 
 
 @rows_of("pg_policies")
 def pg_policies(ctx: VirtualContext) -> Iterator[Record]:
     """The same by names."""
-    definitions = Definitions(ctx.snapshot, ctx.search_path)
 
-    def shown(table: Table, query: View | None) -> str | None:
-        text = condition_text(ctx.snapshot, ctx.settings, table, query)
-        return None if text is None else definitions.visible(text)
+    def shown(query: View | None) -> str | None:
+        return None if query is None else policy_text(reader_of(ctx), query, Style())
 
     for table in ctx.snapshot.tables():
         for policy in table.policies:
@@ -51,6 +48,6 @@ def pg_policies(ctx: VirtualContext) -> Iterator[Record]:
                 "permissive": "PERMISSIVE" if policy.permissive else "RESTRICTIVE",
                 "roles": Array(tuple(owner_name(ctx, role) for role in policy.roles) or ("public",)),
                 "cmd": _WORDS[policy.command],
-                "qual": shown(table, policy.using),
-                "with_check": shown(table, policy.check),
+                "qual": shown(policy.using),
+                "with_check": shown(policy.check),
             }

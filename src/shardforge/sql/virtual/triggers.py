@@ -10,9 +10,8 @@ from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.catalog.typenames import extension_name, routine_name
-from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.triggers import type_bits
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.listings import schema_name
 
@@ -52,7 +51,7 @@ def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
 def triggers(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each trigger and event."""
     name = ctx.snapshot.database.name
-    visible = Definitions(ctx.snapshot, ctx.search_path).visible
+    visible = reader_of(ctx).visible
     for table in ctx.snapshot.triggered():
         schema = schema_name(ctx, table.schema_id)
         alike: Counter[tuple[str, bool, str]] = Counter()

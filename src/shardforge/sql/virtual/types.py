@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import collation_oid
@@ -19,7 +19,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.storedtypes import is_composite, multirange_of
 
 _RANGES: Final = (
@@ -186,7 +186,7 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
         "typbasetype": domain.parent or domain.type_oid,
         "typtypmod": -1 if domain.parent else domain.typmod,
         "typdefaultbin": domain.default,
-        "typdefault": None if domain.default is None else _definitions(ctx).visible(domain.default),
+        "typdefault": None if domain.default is None else reader_of(ctx).visible(domain.default),
     }
     yield {**common, **_array_over(ctx, domain), "typalign": "d" if below["typalign"] == "d" else "i"}
 
@@ -199,12 +199,6 @@ def _below(oid: int) -> Record:
     if is_composite(oid):
         return {**found[oids.RECORD], "typcategory": "C"}
     return {**found[oids.INT4], "typcategory": "E", "typoutput": function_named("enum_out")}
-
-
-def _definitions(ctx: VirtualContext) -> Any:
-    from shardforge.sql.stored.definitions import Definitions
-
-    return Definitions(ctx.snapshot, ctx.search_path)
 
 
 def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:

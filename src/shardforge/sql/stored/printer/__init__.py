@@ -1,0 +1,155 @@
+"""Views, rules, policies and bodies of routines in PostgreSQL's own text: what pg_get_viewdef and its kin show.
+
+The stored text is parsed and bound. The printer follows the parse tree, and takes from the binder what each node means
+(`bind.meanings`): types, implicit casts, functions, and the FROM item of each column. So the printed text means the
+same under the reader's search path.
+
+    state.py        dispatch, casts, parentheses, lines     terms.py           precedence
+    scalars.py      constants, columns, CASE, ARRAY, ROW    comparisons.py     operators, IN, subqueries
+    selects.py      queries and FROM                        function_calls.py  functions, aggregates, windows
+    changes.py      INSERT, UPDATE, DELETE                  range_names.py     names of FROM items and their columns
+
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.meanings import Meanings
+from shardforge.sql.bind.scope import Node, Scope, Shared
+from shardforge.sql.bind.select import bind_query
+from shardforge.sql.bind.statements import bind_change
+from shardforge.sql.bind.tables import new_row, open_row
+from shardforge.sql.catalog.descriptors import Routine, Table, View
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.rules import EVENTS, Rule
+from shardforge.sql.parse import parse
+from shardforge.sql.stored.printer import comparisons
+from shardforge.sql.stored.printer.selects import outputs_of, query_text
+from shardforge.sql.stored.printer.state import STEP, Printer, Style, finished
+from shardforge.sql.stored.routines import has_block, standard_body
+from shardforge.sql.stored.shown import Reader
+
+__all__ = ["Style", "body_text", "policy_text", "rule_text", "view_rule_text", "view_text"]
+
+_REGISTERED = (comparisons,)
+"""It registers what it prints when it is imported, as the modules that the queries import do."""
+_SIDES = ("old", "new")
+BoundNode = tuple[Node, BindEnvironment]
+"""A statement, and the environment in which it has been bound."""
+
+
+def _environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
+    """An environment in which a definition is bound to be printed. `search_path`: its own, if it has one."""
+    path = search_path or reader.search_path
+    return BindEnvironment(reader.catalog, path, reader.settings, names=NameUses(), meanings=Meanings())
+
+
+def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
+    env, node = _environment(reader, view.search_path), parse(view.query)[0].node
+    scope = Scope(Shared(env))
+    scope.shared.silent = 1
+    bind_query(scope, node["SelectStmt"])
+    return Printer(reader, env, style, stored=True), node
+
+
+def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
+    """The query of a view or materialized view."""
+    view = relation.query if isinstance(relation, Table) else relation
+    assert isinstance(view, View), "only these have a query"
+    try:
+        p, node = _bound_query(reader, view, style)
+        names = [column.name for column in relation.columns if not column.hidden]
+        return finished(query_text(p, node, names=names, rows=_SIDES)) + ";"
+    except QueryError as error:
+        return f" {_as_stored(reader, view.query, error)};"
+
+
+def _as_stored(reader: Reader, text: str, error: QueryError) -> str:
+    """A definition that no longer binds, or has a construct that cannot be printed, must not stop a dump."""
+    if not error.sqlstate.startswith(("42", "0A", "22", "3F")):
+        raise error
+    return reader.visible(text)
+
+
+def policy_text(reader: Reader, query: View, style: Style) -> str:
+    """The condition of a policy, which is stored as the WHERE of a query over its table."""
+    p, node = _bound_query(reader, query, style)
+    select = node["SelectStmt"]
+    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname")  # only a rename gives it one
+    p.ranges.former_names = p.ranges.former_columns = {alias}
+    with p.ranges.query(select["fromClause"]), p.qualifying(False):
+        return finished(p.hidden(select["whereClause"]).text)
+
+
+def _rule_head(reader: Reader, relation: Table | View, name: str, event: str, style: Style) -> str:
+    on = reader.relation_name(relation, qualified=not style.pretty)
+    return f"CREATE RULE {quote_identifier(name)} AS\n    ON {event} TO {on}"
+
+
+def view_rule_text(reader: Reader, relation: View | Table, style: Style) -> str:
+    """CREATE RULE for the rule that a view is made of in PostgreSQL."""
+    return f"{_rule_head(reader, relation, '_RETURN', 'SELECT', style)} DO INSTEAD {view_text(reader, relation, style)}"
+
+
+def rule_text(reader: Reader, relation: Table | View, rule: Rule, style: Style) -> str:
+    """CREATE RULE."""
+    text = _rule_head(reader, relation, rule.name, EVENTS[rule.event], style)
+    if rule.condition is not None:
+        text += f"\n   WHERE {_rule_part(reader, relation, rule.condition, style, is_condition=True)}"
+    text += " DO INSTEAD " if rule.instead else " DO "
+    actions = [_rule_part(reader, relation, action, style, is_condition=False) for action in rule.actions]
+    if len(actions) > 1:
+        return finished(text + "(" + "".join(f"{action};\n" for action in actions) + ");")
+    return finished(text + (actions[0] if actions else "NOTHING") + ";")
+
+
+def _rule_part(reader: Reader, relation: Table | View, text: str, style: Style, *, is_condition: bool) -> str:
+    """The condition or an action of a rule. It is bound inside a scope that has the rows `old` and `new`."""
+    env, node = _environment(reader), parse(f"SELECT {text}" if is_condition else text)[0].node
+    outer, table = Scope(Shared(env)), relation if isinstance(relation, Table) else relation.as_table()
+    for side in _SIDES:
+        outer.namespace.append(open_row(outer, table, side, new_row(outer.shared, table)))
+        outer.namespace[-1].unqualified = False
+    scope = Scope(outer.shared, outer)
+    scope.depth = 0  # an action is a statement of its own
+    ((kind, inner),) = node.items()
+    try:
+        p = Printer(reader, env, style, stored=False)
+        with p.ranges.query([], [(side, side) for side in _SIDES]):
+            if is_condition:
+                condition = inner["targetList"][0]["ResTarget"]["val"]
+                bind_in(scope, condition, "where")
+                with p.indented(STEP):
+                    return p.hidden(condition).text
+            if kind != "NotifyStmt":
+                _ = bind_query(scope, inner) if kind == "SelectStmt" else bind_change(scope, kind, inner)
+            return query_text(p, node)
+    except QueryError as error:
+        return " " * (not is_condition) + _as_stored(reader, text, error)
+
+
+def body_text(reader: Reader, routine: Routine, bound: Callable[[BindEnvironment], Iterable[BoundNode]]) -> str:
+    """RETURN or BEGIN ATOMIC. `bound` binds the statements of the body in an environment."""
+    is_block = has_block(routine)
+    texts = []
+    try:
+        for node, env in bound(_environment(reader)):
+            p = Printer(reader, env, Style(lines=is_block), stored=False)
+            p.routine, p.parameters, p.indent = routine.name, [parameter.name for parameter in inputs(routine)], 1
+            if not is_block:
+                [output] = outputs_of(p, node["SelectStmt"]["targetList"])
+                return f"RETURN {output.term.text}"
+            texts.append(query_text(p, node, named=False))
+    except QueryError as error:
+        return _as_stored(reader, standard_body(routine), error)
+    return (
+        finished("BEGIN ATOMIC\n" + "".join(f"{text};\n" for text in texts) + "END")
+        if texts
+        else standard_body(routine)
+    )

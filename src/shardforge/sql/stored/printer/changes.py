@@ -1,0 +1,151 @@
+"""Printing INSERT, UPDATE, DELETE and NOTIFY, as the actions of rules and in the bodies of routines.
+
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_insert_query_def and its kin).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.errors import unsupported
+from shardforge.sql.bind.scope import Node
+from shardforge.sql.bind.typenames import strings
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.stored.printer.scalars import member_term, members, subscripts
+from shardforge.sql.stored.printer.selects import (
+    condition_text,
+    from_text,
+    lead,
+    outputs_of,
+    outputs_text,
+    query_text,
+    relation_text,
+    row_texts,
+    statement,
+    values_text,
+)
+from shardforge.sql.stored.printer.state import STEP, Printer, quoted
+from shardforge.sql.stored.printer.terms import Kind
+
+_OVERRIDING: Final = {
+    "OVERRIDING_SYSTEM_VALUE": "OVERRIDING SYSTEM VALUE ",
+    "OVERRIDING_USER_VALUE": "OVERRIDING USER VALUE ",
+}
+
+
+def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
+    """A statement that is no query. Raises: 0A000 for one that cannot be printed."""
+    if kind == "NotifyStmt":
+        payload = f", {quoted(node['payload'])}" if "payload" in node else ""
+        return f"{p.line(inward=1)}NOTIFY {quote_identifier(node['conditionname'])}{payload}"
+    if kind not in ("InsertStmt", "UpdateStmt", "DeleteStmt"):
+        raise unsupported(f"printing {kind}")
+    relation, alias = p.names.relations[id(node["relation"])][1], node["relation"].get("alias", {}).get("aliasname")
+    written = alias or node["relation"]["relname"]
+    rows = [(written, written), *([("excluded", "excluded")] if "onConflictClause" in node else [])]
+    items: list[Node] = node.get("fromClause") or node.get("usingClause") or []
+    with statement(p, node, items, rows) as (level, text), p.indented(STEP):
+        target, name = relation_text(p, node["relation"]), level.rows[written]
+        if alias is not None or name != relation.name:
+            target += f"{' AS' * (kind == 'InsertStmt')} {quote_identifier(name)}"
+        text += lead(p)
+        if kind == "InsertStmt":
+            columns = [column.name for column in relation.columns if not column.dropped and not column.hidden]
+            text += f"INSERT INTO {target} {_inserted(p, node, columns)}{_conflict(p, node.get('onConflictClause'))}"
+        elif kind == "UpdateStmt":
+            text += f"UPDATE {target} SET {_assignments(p, node['targetList'])}{from_text(p, ' FROM ', items)}"
+        else:
+            text += f"DELETE FROM {target}{from_text(p, ' USING ', items)}"
+        text += condition_text(p, node)
+        if "returningClause" in node:
+            outputs = outputs_of(p, node["returningClause"]["exprs"])
+            text += outputs_text(p, p.clause(" RETURNING", 1), outputs, named=named)
+        return text
+
+
+def _assigned(p: Printer, target: Node) -> str:
+    """A column that is assigned to, or a part of one."""
+    text = quote_identifier(target["name"])
+    for step in target.get("indirection", []):
+        text += (
+            f".{quote_identifier(step['String']['sval'])}" if "String" in step else subscripts(p, [step["A_Indices"]])
+        )
+    return text
+
+
+def _inserted(p: Printer, node: Node, columns: Sequence[str]) -> str:
+    """The columns of an INSERT and the source of its rows."""
+    select = node.get("selectStmt", {}).get("SelectStmt")
+    if select is None:
+        return "DEFAULT VALUES"
+    lists = select.get("valuesLists", []) if select.keys() <= {"valuesLists", "limitOption", "op"} else []
+    if len(lists) == 1:
+        source = f"{p.clause('VALUES (', 2)}{', '.join(row_texts(p, lists[0]))})"
+    else:
+        source = values_text(p, lists) if lists else query_text(p, node["selectStmt"], named=False)
+    names = [_assigned(p, item["ResTarget"]) for item in node.get("cols", [])]
+    names = names or [quote_identifier(name) for name in columns[: _width(p, select)]]
+    return (f"({', '.join(names)}) " if names else "") + _OVERRIDING.get(node.get("override", ""), "") + source
+
+
+def _width(p: Printer, select: Node) -> int:
+    """How many columns a query has."""
+    while "larg" in select:
+        select = select["larg"]
+    if "valuesLists" in select:
+        return len(row_texts(p, select["valuesLists"][0]))
+    with p.ranges.query(select.get("fromClause", [])):
+        return len(outputs_of(p, select.get("targetList", [])))
+
+
+def _assignments(p: Printer, items: Sequence[Node]) -> str:
+    texts: list[str] = []
+    together: list[str] = []
+    query = ""
+    for target in (item["ResTarget"] for item in items):
+        name, several = _assigned(p, target), target["val"].get("MultiAssignRef")
+        if several is None:
+            texts.append(f"{name} = {_value(p, target['val'])}")
+        elif "RowExpr" in several["source"]:
+            member = list(members(p, several["source"]["RowExpr"]["args"]))[several["colno"] - 1]
+            texts.append(f"{name} = {member_term(p, member, shown=False).text}")
+        else:
+            if several["colno"] == 1:  # each column has a copy of the subquery, and the binder reads the first
+                together, query = [], query_text(p, several["source"]["SubLink"]["subselect"], named=False)
+            together.append(name)
+            if several["colno"] == several["ncolumns"]:
+                texts.append(f"({', '.join(together)}) = ({query})")
+    return ", ".join(texts)
+
+
+def _value(p: Printer, node: Node) -> str:
+    return (p.term(node) if "SetToDefault" in node else p.hidden(node)).text
+
+
+def _conflict(p: Printer, node: Node | None) -> str:
+    if node is None:
+        return ""
+    text, infer = " ON CONFLICT", node.get("infer", {})
+    if "conname" in infer:
+        text += f" ON CONSTRAINT {quote_identifier(infer['conname'])}"
+    elif infer:
+        with p.qualifying(False):
+            text += f"({', '.join(_arbiter(p, item['IndexElem']) for item in infer['indexElems'])})"
+            text += condition_text(p, infer)
+    if node.get("action") != "ONCONFLICT_UPDATE":
+        return text + " DO NOTHING"
+    return f"{text} DO UPDATE SET {_assignments(p, node['targetList'])}{condition_text(p, node)}"
+
+
+def _arbiter(p: Printer, node: Node) -> str:
+    if "name" in node:
+        text = quote_identifier(node["name"])
+    else:
+        term = p.term(node["expr"])
+        is_bare = term.kind is Kind.COLUMN or (term.kind is Kind.CALL and "FuncCall" in node["expr"])
+        text = term.text if is_bare else f"({term.text})"
+    for key, word in (("collation", " COLLATE "), ("opclass", " ")):
+        if key in node:
+            text += word + ".".join(quote_identifier(name) for name in strings(node[key]) if name != "pg_catalog")
+    return text

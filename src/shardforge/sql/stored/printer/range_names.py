@@ -1,0 +1,235 @@
+"""The names under which FROM items and their columns are printed.
+
+An item's name differs from those of the other items of its query and of the queries around it, so that a qualified
+column means the same wherever it stands. The columns of an item differ from each other in the same way.
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (set_rtable_names, set_using_names, make_colname_unique).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardforge.sql.bind import NameUses
+from shardforge.sql.bind.meanings import Meanings, Referent
+from shardforge.sql.bind.ranges import RangeItem, SubqueryItem
+from shardforge.sql.bind.scope import Node, RangeColumn
+from shardforge.sql.bind.typenames import strings
+from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS
+from shardforge.sql.stored.chosen_names import NAME_MAX
+
+
+@dataclass(slots=True, eq=False)
+class Entry:
+    """A FROM item."""
+
+    kind: str
+    node: Node
+    item: RangeItem
+    relation: Any
+    """The catalog's object, if it is one."""
+    alias: str | None
+    given: list[str]
+    """The names that the alias gives to columns."""
+    own: list[str]
+    """The names that its columns have without an alias."""
+    name: str = ""
+    """Empty for a join without an alias."""
+    columns: list[str] = field(default_factory=list)
+    sides: tuple[Entry, ...] = ()
+    sources: list[tuple[int | None, int | None]] = field(default_factory=list)
+    """For each column of a join, its places in the left and right side. Those of USING come first, and have both."""
+    using: list[str] = field(default_factory=list)
+    reserved: Sequence[str] = ()
+    """The names in the USING clauses of the joins above."""
+
+    @property
+    def bound(self) -> list[RangeColumn]:
+        """Its columns as the binder knows them."""
+        return [column for column in self.item.columns if not column.hidden]
+
+
+@dataclass(slots=True)
+class Level:
+    """The names of one query."""
+
+    entries: list[Entry] = field(default_factory=list)
+    rows: dict[str, str] = field(default_factory=dict)
+    """Rows that stand in no FROM, such as the target of a statement: their printed names by their written ones."""
+    with_queries: Sequence[str] = ()
+    merged: set[str] = field(default_factory=set)
+    """The names that no other column may have, because columns merged by USING are printed without a qualifier."""
+
+
+def _unique(name: str, *taken: Container[str]) -> str:
+    found, number = name, 0
+    while any(found in some for some in taken):
+        number += 1
+        suffix = f"_{number}"
+        found = name.encode()[: NAME_MAX - len(suffix)].decode(errors="ignore") + suffix
+    return found
+
+
+class RangeNames:
+    """The names in force, query by query."""
+
+    def __init__(self, meanings: Meanings, uses: NameUses) -> None:
+        self._meanings = meanings
+        self._uses = uses
+        self.levels: list[Level] = []
+        self.former_names: Container[str] = ()
+        """The aliases that only keep the name which a relation had before a rename. They are not printed."""
+        self.former_columns: Container[str] = ()
+        """The aliases whose lists of columns do the same."""
+        self._taken: set[str] = set()
+        self._entries: dict[int, Entry] = {}
+        """By id() of the item."""
+        self._places: dict[int, tuple[Entry, int]] = {}
+        """By id() of a column."""
+
+    @contextmanager
+    def query(
+        self, items: Sequence[Node], rows: Iterable[tuple[str, str]] = (), ctes: Sequence[str] = ()
+    ) -> Iterator[Level]:
+        """Give names to the items of a query. `rows`: (written name, wanted name) of its other rows."""
+        level, before = Level(with_queries=ctes), set(self._taken)
+        for written, wanted in rows:
+            level.rows[written] = self._claim(wanted)
+        tops = [self._entry(level, item) for item in items]
+        unique_using = any(_merges_by_expression(entry) for entry in level.entries)
+        for entry in tops:
+            self._name_using(level, entry, (), unique_using=unique_using)
+        for entry in level.entries:
+            self._name_columns(level, entry)
+        self.levels.append(level)
+        try:
+            yield level
+        finally:
+            self.levels.pop()
+            self._taken = before
+
+    def _claim(self, wanted: str) -> str:
+        name = _unique(wanted, self._taken)
+        self._taken.add(name)
+        return name
+
+    def _entry(self, level: Level, wrapped: Node) -> Entry:
+        ((kind, node),) = wrapped.items()
+        if kind == "RangeTableSample":
+            return self._entry(level, node["relation"])
+        item, alias = self._meanings.items[id(node)], node.get("alias", {})
+        relation = self._uses.relations.get(id(node), (None, None))[1]
+        entry = Entry(kind, node, item, relation, alias.get("aliasname"), strings(alias.get("colnames", [])), [])
+        if kind == "JoinExpr":
+            entry.sides = (self._entry(level, node["larg"]), self._entry(level, node["rarg"]))
+            natural = self._uses.natural.get(id(node))
+            entry.sources = _sources(entry, strings(node.get("usingClause", [])) if natural is None else natural[1])
+        elif relation is not None:
+            entry.own = _columns_of(relation)
+            entry.given = [] if entry.alias in self.former_columns else entry.given
+            entry.alias = None if entry.alias in self.former_names else entry.alias
+        elif isinstance(item, SubqueryItem):
+            entry.own = [output.name for output in item.query.outputs]
+        else:
+            entry.own = [column.name for column in entry.bound]
+        wanted = entry.alias or (item.alias if relation is None else relation.name)
+        entry.name = "" if wanted is None else self._claim(wanted)
+        entry.columns = [""] * len(entry.bound)
+        self._entries[id(item)] = entry
+        for place, column in enumerate(entry.bound):
+            if entry.name or (None not in entry.sources[place] and column.source is None):
+                self._places[id(column)] = (entry, place)
+        level.entries.append(entry)
+        return entry
+
+    def _name_using(self, level: Level, entry: Entry, reserved: Sequence[str], *, unique_using: bool) -> None:
+        """Choose the names in USING from the top down: both sides must have their columns under them."""
+        entry.reserved = reserved
+        for place, sources in enumerate(entry.sources):
+            name, is_merged = entry.columns[place], None not in sources
+            if is_merged and not name:
+                wanted = entry.given[place] if place < len(entry.given) else self._inherited(entry, place)
+                name = entry.columns[place] = _unique(wanted, entry.columns, level.merged, reserved)
+                if unique_using:
+                    level.merged.add(name)
+            if is_merged:
+                entry.using.append(name)
+            if name and (is_merged or not entry.name):
+                for side, source in zip(entry.sides, sources, strict=True):
+                    if source is not None:
+                        side.columns[source] = name
+        for side in entry.sides:
+            self._name_using(level, side, [*reserved, *entry.using], unique_using=unique_using)
+
+    def _inherited(self, entry: Entry, place: int) -> str:
+        """The name that a column has before any is made unique."""
+        if place < len(entry.given):
+            return entry.given[place]
+        if not entry.sides:
+            return entry.own[place]
+        left, right = entry.sources[place]
+        return self._inherited(entry.sides[1], right or 0) if left is None else self._inherited(entry.sides[0], left)
+
+    def _name_columns(self, level: Level, entry: Entry) -> None:
+        if entry.sides:
+            left, right = (side.columns for side in entry.sides)
+            entry.own = [right[b or 0] if a is None else left[a] for a, b in entry.sources]
+        if not entry.name:
+            entry.columns = entry.own
+            return
+        taken = set(entry.columns)
+        for place, name in enumerate(entry.columns):
+            if not name:
+                wanted = entry.given[place] if place < len(entry.given) else entry.own[place]
+                entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
+                taken.add(entry.columns[place])
+
+    def entry_of(self, node: Node) -> Entry:
+        """The entry of a node in FROM, without its wrapper."""
+        return self._entries[id(self._meanings.items[id(node)])]
+
+    def row(self, referent: Referent) -> str:
+        """The printed name of the item that a name refers to."""
+        entry, written = self._entries.get(id(referent.visible.item)), referent.visible.alias or ""
+        if entry is not None:
+            return entry.name
+        return next((level.rows[written] for level in reversed(self.levels) if written in level.rows), written)
+
+    def column(self, referent: Referent) -> tuple[str, str]:
+        """The printed names of a column's item and of the column. The first is empty for a merged column."""
+        assert referent.column is not None, "it is no whole row"
+        column: RangeColumn | None = referent.column
+        while column is not None and id(column) not in self._places:
+            column = column.source
+        if column is None:
+            return self.row(referent), referent.column.name
+        entry, place = self._places[id(column)]
+        return entry.name, entry.columns[place]
+
+    def is_with_query(self, name: str) -> bool:
+        """Whether a WITH query hides the relation of that name."""
+        return any(name in level.with_queries for level in self.levels)
+
+
+def _columns_of(relation: Any) -> list[str]:
+    columns = getattr(relation, "columns", None)
+    if columns is None:
+        return [name for name, _ in SEQUENCE_COLUMNS]
+    return [column.name for column in columns if not column.dropped and not column.hidden]
+
+
+def _sources(join: Entry, using: Sequence[str]) -> list[tuple[int | None, int | None]]:
+    left, right = ([column.name for column in side.bound] for side in join.sides)
+    return [
+        *((left.index(name), right.index(name)) for name in using),
+        *((place, None) for place, name in enumerate(left) if name not in using),
+        *((None, place) for place, name in enumerate(right) if name not in using),
+    ]
+
+
+def _merges_by_expression(entry: Entry) -> bool:
+    """Whether a join without a name has a column that belongs to neither side, as after FULL JOIN ... USING."""
+    pairs = zip(entry.sources, entry.bound, strict=False)
+    return not entry.name and any(None not in sources and column.source is None for sources, column in pairs)

@@ -1,0 +1,231 @@
+"""The printer's state, and the steps that all constructs share: dispatch, casts, parentheses and new lines.
+
+Each module of the package registers the expression nodes that it prints; `Printer.term` is how they call one another.
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_coercion_expr, get_const_expr, appendContextKeyword).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.errors import unsupported
+from shardforge.sql.bind import BindEnvironment, NameUses, tree
+from shardforge.sql.bind.dispatch import bind
+from shardforge.sql.bind.pathways import Coercion, can_coerce, pathway
+from shardforge.sql.bind.scope import Node, Scope, Shared
+from shardforge.sql.catalog.object_names import collation_name
+from shardforge.sql.stored.printer.range_names import RangeNames
+from shardforge.sql.stored.printer.terms import Kind, Term
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import output_function
+from shardforge.turns import breathe
+
+STEP: Final = 8
+"""How far a query's contents are indented."""
+HALF_STEP: Final = 4
+BREAK: Final = "\0"
+"""Marks a new line, before which spaces are dropped. No SQL text holds this character."""
+_INDENT_MAX: Final = 40
+_ANY_ROW: Final = (oids.RECORD, oids.RECORD_ARRAY)
+
+
+class Style(NamedTuple):
+    """How a definition is laid out."""
+
+    pretty: bool = False
+    """Whether parentheses that precedence makes needless are left out."""
+    lines: bool = True
+    """Whether clauses begin lines."""
+    width: int = 0
+    """The column after which a select list or FROM list goes on in the next line; negative: never."""
+
+
+Handler: TypeAlias = Callable[["Printer", Node], Term]
+_handlers: dict[str, Handler] = {}
+
+
+def prints(name: str) -> Callable[[Handler], Handler]:
+    """Register the decorated function for nodes of this name."""
+
+    def register(handler: Handler) -> Handler:
+        _handlers[name] = handler
+        return handler
+
+    return register
+
+
+def quoted(text: str) -> str:
+    """A string literal, to be read with standard_conforming_strings."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def finished(text: str) -> str:
+    """Printed text with its line breaks."""
+    *lines, last = text.split(BREAK)
+    return "".join(line.rstrip(" ") + "\n" for line in lines) + last
+
+
+class Printer:
+    """Prints the nodes of one definition, which has been bound in `env`. `stored`: it was bound as stored text."""
+
+    def __init__(self, reader: Reader, env: BindEnvironment, style: Style, *, stored: bool) -> None:
+        assert env.meanings is not None, "the binder has noted what the nodes mean"
+        assert env.names is not None, "it was bound as a definition"
+        self.reader = reader
+        self.style = style
+        self.meanings = env.meanings
+        self.names = env.names
+        self.ranges = RangeNames(self.meanings, self.names)
+        self.writer_scope = Scope(Shared(replace(env, meanings=None, names=NameUses())))
+        """Resolves names as the definition does."""
+        self.writer_scope.shared.silent = int(stored)
+        self.writer_scope.shared.shapes = self.meanings.shapes
+        self.reader_scope = Scope(Shared(BindEnvironment(reader.catalog, reader.search_path, reader.settings)))
+        """Resolves names as they will be resolved when the printed text is read."""
+        self.indent = 0
+        self.qualifies = True
+        """Whether columns are printed with the names of their FROM items."""
+        self.routine = ""
+        self.parameters: Sequence[str] = ()
+        """The names of the routine whose body is printed, and of its input parameters."""
+
+    # ---- expressions -----------------------------------------------------------------------------
+
+    def value(self, node: Node) -> tree.Expression:
+        """The bound form of an expression node."""
+        known = self.meanings.values.get(id(next(iter(node.values()))))
+        return bind(self.writer_scope, node) if known is None else known  # the binder skips some constants
+
+    def term(self, node: Node) -> Term:
+        """An expression in its own type."""
+        breathe()
+        ((name, inner),) = node.items()
+        handler = _handlers.get(name)
+        if handler is None:
+            raise unsupported(f"printing {name}")
+        return handler(self, inner)
+
+    def placed(self, node: Node) -> tree.Expression:
+        """The bound form of a node in the type that its place gave it."""
+        value = self.value(node)
+        return self.meanings.conversions.get(id(value), (value, value))[1]
+
+    def shown(self, node: Node) -> Term:
+        """An expression in the type that its place gave it, with the implicit cast written out."""
+        return self.converted(node, self.placed(node), keeps_domain=True)
+
+    def hidden(self, node: Node) -> Term:
+        """An expression without the implicit cast of its place. Only a literal shows the type that it was read as."""
+        return self.shown(node) if self.value(node).type == oids.UNKNOWN else self.term(node)
+
+    def converted(self, node: Node, made: tree.Expression, *, keeps_domain: bool = False) -> Term:
+        """An expression as the binder has converted it, with the cast written out."""
+        source = self.value(node).type
+        if "CollateClause" in node:  # a cast goes below COLLATE
+            inner = node["CollateClause"]["arg"]
+            literal = self.value(inner).type == oids.UNKNOWN
+            below = self.shown(inner) if literal else self.converted(inner, made, keeps_domain=keeps_domain)
+            return self.collated(below, node)
+        if source == oids.UNKNOWN and "A_Const" in node:
+            return self.literal(node["A_Const"], made)
+        term = self.term(node)
+        if source == made.type:
+            return term if keeps_domain or not term.domain else self.cast(term, source, source)
+        implicit = made.type not in _ANY_ROW and source not in _ANY_ROW and can_coerce(source, made.type)
+        return self.cast(term, source, made.type) if implicit else term
+
+    def listed(self, nodes: Iterable[Node]) -> str:
+        """Expressions with their implicit casts, between commas."""
+        return ", ".join(self.shown(node).text for node in nodes)
+
+    def cast(self, term: Term, source: int, target: int, typmod: int = -1, domain: int = 0) -> Term:
+        """`term::type`."""
+        name = self.reader.type_name(domain or target, -1 if domain else typmod)
+        if term.kind is Kind.CONSTANT and source == target and not domain:
+            return Term(f"{term.core}::{name}", Kind.CALL)
+        text = self.operand(term, Kind.OPEN) if self.style.pretty else f"({term.text})"
+        by_function = typmod >= 0 or (
+            source != target and pathway(target, source, Coercion.EXPLICIT).kind == "function"
+        )
+        kind = Kind.CALL if by_function and not domain else Kind.CLOSED if term.is_closed else Kind.OPEN
+        return Term(f"{text}::{name}", kind, domain=domain)
+
+    def collated(self, term: Term, node: Node) -> Term:
+        """`term COLLATE name`, by a CollateClause."""
+        bound = self.value(node)
+        assert isinstance(bound, tree.Collated), "collations are applied when the whole statement is bound"
+        name = collation_name(self.reader.catalog, bound.collation, self.reader.search_path)
+        return Term(self.enclosed(f"{self.operand(term, Kind.OPEN)} COLLATE {name}"), Kind.OPEN)
+
+    def literal(self, constant: Node, made: tree.Expression) -> Term:
+        """An A_Const as a constant of the type that it was read as."""
+        oid = made.type
+        if constant.get("isnull"):
+            return Term(f"NULL::{self.reader.type_name(oid)}", Kind.CONSTANT, "NULL")
+        if isinstance(made, tree.Const) and oid != oids.UNKNOWN:
+            text = output_function(oid, self.reader.settings)(made.value)
+        else:
+            text = constant["sval"].get("sval", "")
+        if oid == oids.BOOL:
+            bare = "true" if text == "t" else "false"
+        elif text[:1].isdigit() and (oid == oids.INT4 or (oid == oids.NUMERIC and "." in text)):
+            bare = text
+        else:
+            label = "" if oid == oids.UNKNOWN else f"::{self.reader.type_name(oid)}"
+            return Term(quoted(text) + label, Kind.CONSTANT, quoted(text))
+        return Term(bare, Kind.CONSTANT, bare)
+
+    # ---- parentheses -----------------------------------------------------------------------------
+
+    def enclosed(self, text: str) -> str:
+        """A construct with operators. The plain style puts parentheses around each."""
+        return text if self.style.pretty else f"({text})"
+
+    def operand(self, term: Term, outer: Kind, operator: str = "", *, first: bool = False) -> str:
+        """A part of such a construct. The pretty style puts parentheses where precedence asks for them."""
+        needed = self.style.pretty and not term.binds_inside(outer, operator, first=first)
+        return f"({term.text})" if needed else term.text
+
+    # ---- lines -----------------------------------------------------------------------------------
+
+    def line(self, text: str = "", *, outward: int = 0, inward: int = 0) -> str:
+        """Text at the beginning of a line, moved from the current indentation."""
+        if not self.style.lines:
+            return text
+        level = max(self.indent - outward, 0)
+        if level >= _INDENT_MAX:  # deep nesting begins at the margin again, so that the text stays short
+            level = (_INDENT_MAX + (level - _INDENT_MAX) // HALF_STEP) % _INDENT_MAX
+        return BREAK + " " * (level + inward) + text
+
+    def clause(self, keyword: str, inward: int = 0) -> str:
+        """The keyword of a clause, below the beginning of its statement."""
+        return self.line(keyword, outward=STEP, inward=inward)
+
+    @contextmanager
+    def indented(self, amount: int) -> Iterator[None]:
+        """Indent further meanwhile."""
+        self.indent += amount
+        try:
+            yield
+        finally:
+            self.indent -= amount
+
+    @contextmanager
+    def qualifying(self, qualifies: bool) -> Iterator[None]:
+        """Print columns with or without the names of their FROM items meanwhile."""
+        before, self.qualifies = self.qualifies, qualifies
+        try:
+            yield
+        finally:
+            self.qualifies = before
+
+    def appended(self, text: str, item: str, *, breaks: bool = False) -> str:
+        """What goes between `text` and the next item of its list. `breaks`: the item begins a line in any case."""
+        if self.style.width < 0 or item.startswith(BREAK):
+            return ", "
+        used = len(text) - text.rfind(BREAK) - 1 + len(", ")
+        return ", " + self.clause("", HALF_STEP) if breaks or used + len(item) > self.style.width else ", "
