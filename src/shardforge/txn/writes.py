@@ -256,6 +256,11 @@ class WriteBuffer:
         self._around.append(KeyTable() if self.hidden is None else self.hidden)
         self.hidden = None
 
+    @property
+    def is_nested(self) -> bool:
+        """Whether the statement that runs now was started by another one."""
+        return bool(self._around)
+
     def leave(self) -> None:
         """The statement around them goes on, and sees what it saw before."""
         self.hidden = self._around.pop()

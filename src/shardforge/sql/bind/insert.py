@@ -52,7 +52,7 @@ from shardforge.sql.bind.tree import (
     Relation,
     Values,
 )
-from shardforge.sql.bind.view_targets import ChangeTarget, split_options
+from shardforge.sql.bind.view_targets import ChangeTarget
 from shardforge.sql.bind.walk import columns_of, conjuncts, field_names, references
 from shardforge.sql.bind.with_clause import bind_with, wrap_with
 from shardforge.sql.catalog.descriptors import Column, Index, Table
@@ -112,9 +112,6 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
             updated = new_rows(scope, table, stored, "w", returned=True)
             met = existing_row(scope, table, open_row(scope, table, alias, dict(conflict.existing)))
             conflict = replace_fields(conflict, met=met, updated=updated)
-    options, planned = split_options(scope, target, stored)
-    if conflict is not None and conflict.assignments is not None:
-        conflict = replace_fields(conflict, updated=(*conflict.updated, *planned))
     return Insert(
         table,
         wrap_with(ctes, source),
@@ -129,9 +126,9 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
         conflict,
         outputs,
         expressions,
-        options,
+        target.check_options(scope, stored),
         condition,
-        (*tests, *planned),
+        tests,
     )
 
 

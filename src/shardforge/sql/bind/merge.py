@@ -100,7 +100,9 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     cte = Cte(number, "merged", wrap_with(ctes, query), tuple(kept.values()), materialized=True)
     pairs = tuple(kept.items())
     changing = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in ("CMD_UPDATE", "CMD_DELETE"))
-    return Merge(table, cte, tuple(_reading(change, pairs) for change in changes), kept[key], kept[which], changing)
+    places = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in _VERBS)
+    reading = tuple(_reading(change, pairs) for change in changes)
+    return Merge(table, cte, reading, kept[key], kept[which], places, changing)
 
 
 def _check(scope: Scope, clauses: list[Node]) -> None:

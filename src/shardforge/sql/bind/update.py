@@ -28,7 +28,7 @@ from shardforge.sql.bind.tree import (
     Relation,
     Update,
 )
-from shardforge.sql.bind.view_targets import ChangeTarget, split_options
+from shardforge.sql.bind.view_targets import ChangeTarget
 from shardforge.sql.bind.with_clause import bind_with, wrap_with
 from shardforge.sql.catalog.descriptors import View
 from shardforge.sql.parse.statements import parse_query
@@ -138,7 +138,6 @@ def bind_update(scope: Scope, node: Node) -> Update:
     key = None if target.triggered else key_of(scope, item)
     with as_reader_of(scope, target.views):
         tests = new_rows(scope, table, stored, "w", returned=reads)
-    options, planned = split_options(scope, target, stored)
     return Update(
         table,
         wrap_with(ctes, _built(source, conditions, where)),
@@ -152,8 +151,8 @@ def bind_update(scope: Scope, node: Node) -> Update:
         parts.index_predicates,
         outputs,
         expressions,
-        options,
-        (*tests, *planned),
+        target.check_options(scope, stored),
+        tests,
     )
 
 

@@ -19,14 +19,11 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.casts import coerce_boolean
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
-from shardforge.sql.bind.tree import Const, Expression, RowTest, Subquery
-from shardforge.sql.bind.tree.expressions import Coalesce
-from shardforge.sql.bind.walk import nodes
+from shardforge.sql.bind.tree import Expression, RowTest
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.rules import enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse.statements import parse_query
-from shardforge.sql.types import oids
 
 NOT_STORED: Final = 0
 """The id, among a view's columns, of those that are no column of the table."""
@@ -76,36 +73,20 @@ class ChangeTarget:
                 found.append(condition)
         return found
 
-    def check_options(self, scope: Scope, row: Visible) -> tuple[tuple[str, Expression], ...]:
-        """(view, what a new row must fulfil) for WITH CHECK OPTION; a CASCADED one is about the views below too."""
-        checks: list[tuple[str, Expression]] = []
-        below: list[tuple[str, Expression]] = []
+    def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
+        """What a new row must fulfil for WITH CHECK OPTION; a CASCADED one is about the views below too."""
+        checks: list[RowTest] = []
+        below: list[RowTest] = []
         for view in self.views:
             row, condition = _through(scope, view, row)
-            own = []
-            if condition is not None:
-                own = [(view.name, Coalesce((condition, Const(False, oids.BOOL)), oids.BOOL))]
+            message = f'new row violates check option for view "{view.name}"'
+            own = [] if condition is None else [RowTest(message, condition, "44000")]
             if view.check_option == "cascaded":
                 checks = [*below, *own]
             elif view.check_option:
                 checks += own
             below += own
         return tuple(checks)
-
-
-def split_options(
-    scope: Scope, target: ChangeTarget, row: Visible
-) -> tuple[tuple[tuple[str, Expression], ...], tuple[RowTest, ...]]:
-    """Check options that are evaluated with a row, and those with subqueries, which need a plan."""
-    plain, planned = [], []
-    for view, condition in target.check_options(scope, row):
-        if any(isinstance(part, Subquery) for part in nodes(condition)):
-            if target.triggered is not None:
-                raise scope.shared.unsupported("WITH CHECK OPTION with a subquery over a view with INSTEAD OF triggers")
-            planned.append(RowTest(f'new row violates check option for view "{view}"', condition, "44000"))
-        else:
-            plain.append((view, condition))
-    return tuple(plain), tuple(planned)
 
 
 def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> ChangeTarget:

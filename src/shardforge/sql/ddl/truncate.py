@@ -19,7 +19,7 @@ from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.partitions import lineage
 from shardforge.sql.ddl.sequence_ddl import restarted
 from shardforge.sql.execute.context import Run
-from shardforge.sql.execute.triggers import TRUNCATE, triggers_of
+from shardforge.sql.execute.triggers import TRUNCATE, Triggers, triggers_of
 
 
 async def truncate(ddl: Ddl, node: Node) -> str:
@@ -37,7 +37,10 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         if item["RangeVar"].get("inh"):
             await _partitions(ddl, tables, found)
     await _referencing(ddl, tables, cascade=node.get("behavior") == "DROP_CASCADE")
-    run = await _begin(ddl, tables.values())
+    firing = _triggers(ddl, tables.values())
+    run = Run(ddl.ctx.execution, ())
+    for triggers in firing:
+        await triggers.begin(TRUNCATE, run)
     for table in tables.values():
         await empty(ddl, table)
     if node.get("restart_seqs"):
@@ -46,7 +49,9 @@ async def truncate(ddl: Ddl, node: Node) -> str:
                 locked = await ddl.lock_exclusively(sequence)
                 changed = await restarted(ddl, locked, None)
                 await ddl.put(replace(changed, version=locked.version + 1))
-    if run is not None:
+    for triggers in firing:
+        await triggers.end(TRUNCATE, run)
+    if firing:
         await run.finish()
     return "TRUNCATE TABLE"
 
@@ -59,17 +64,10 @@ async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
             await _partitions(ddl, tables, partition)
 
 
-async def _begin(ddl: Ddl, tables: Iterable[Table]) -> Run | None:
-    """Fire the triggers that come before; those that come after wait in what is returned."""
-    run: Run | None = None
-    for table in tables:
-        schema = ddl.catalog.schema_by_id(table.schema_id)
-        assert schema is not None, "a table's schema exists while the table does"
-        triggers = triggers_of(table, schema.name, {}) if table.triggers else None
-        if triggers is not None:
-            run = run or Run(ddl.ctx.execution, ())
-            await triggers.begin(run, (TRUNCATE, None))
-    return run
+def _triggers(ddl: Ddl, tables: Iterable[Table]) -> list[Triggers]:
+    """The triggers of those of the tables that have some."""
+    found = (triggers_of(table, ddl.catalog.qualified_name(table)[0], {}) for table in tables)
+    return [triggers for triggers in found if triggers is not None]
 
 
 async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> None:

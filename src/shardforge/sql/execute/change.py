@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from shardforge.sql.execute.insert import Insert
 from shardforge.sql.execute.instead import through_triggers
 from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.table_changing import TableChanging
 from shardforge.sql.execute.update import Delete, Update
 from shardforge.sql.plan import nodes
 
@@ -16,8 +17,11 @@ if TYPE_CHECKING:
 
 def compile_change(node: nodes.Modification, compiler: Compiler) -> Change:
     """The operator of an INSERT, UPDATE or DELETE."""
-    if node.change.table.is_view:
-        return through_triggers(node, compiler)
+    return through_triggers(node, compiler) if node.change.table.is_view else table_change(node, compiler)
+
+
+def table_change(node: nodes.Modification, compiler: Compiler) -> TableChanging:
+    """The operator of a change of a table."""
     if isinstance(node, nodes.Insert):
         return Insert(node, compiler)
     if isinstance(node, nodes.Update):

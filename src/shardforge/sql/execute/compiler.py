@@ -19,7 +19,7 @@ from shardforge.sql.execute import (
     windows,
 )
 from shardforge.sql.execute.catalog_scans import VirtualScan
-from shardforge.sql.execute.change import compile_change
+from shardforge.sql.execute.change import compile_change, table_change
 from shardforge.sql.execute.merge import Merge
 from shardforge.sql.execute.nearest import NearestRows
 from shardforge.sql.execute.operators import Operator
@@ -72,7 +72,7 @@ class Compiler:
             case nodes.Insert() | nodes.Update() | nodes.Delete():
                 return compile_change(node, self)
             case nodes.Merge(changes=changes):
-                return Merge(node, self, [compile_change(change, self) for change in changes])
+                return Merge(node, self, [table_change(change, self) for change in changes])
         return None
 
     def _operators(self, node: Node) -> Operator:

@@ -88,9 +88,6 @@ class RowRules:
         self._checks = [
             (name, compile_expression(condition, writer.layout)) for name, condition in sorted(change.checks)
         ]
-        self._options = [
-            (view, compile_expression(condition, writer.layout)) for view, condition in change.check_options
-        ]
         self._generated = [
             (writer.position[attnum], compile_expression(value, writer.layout)) for attnum, value in change.generated
         ]
@@ -103,14 +100,21 @@ class RowRules:
             (member, [compile_expression(value, by_number) for value in member.key]) for member in change.within
         ]
         self.looks_at_values = bool(
-            self._checks or self._options or self._generated or self._domains or self._within or change.partitions
+            self._checks or self._generated or self._domains or self._within or change.partitions
         )
         """Whether there is more than NOT NULL."""
         self.shown_above: Callable[[Row, Any], str] | None = None
         """How a row is shown where the statement names a table above this one."""
 
     def completed(self, row: Row, ctx: Any) -> Row:
-        """The row with its generated columns. Raises: 23502, 23514."""
+        """`computed`, and then `check`."""
+        if self._generated or self._domains:
+            row = self.computed(row, ctx)
+        self.check(row, ctx)
+        return row
+
+    def computed(self, row: Row, ctx: Any) -> Row:
+        """The row with its generated columns. Raises: 23502, 23514 for a value that its domain refuses."""
         if self._generated:
             values = list(row)
             for offset, function in self._generated:
@@ -118,6 +122,10 @@ class RowRules:
             row = tuple(values)
         for _, checked in self._domains:
             checked(row, ctx)
+        return row
+
+    def check(self, row: Row, ctx: Any) -> None:
+        """Raises: 23502, 23514 for a row that breaks a constraint of the table."""
         if None in row:
             for offset in self._not_null_offsets:
                 if row[offset] is None:
@@ -125,23 +133,23 @@ class RowRules:
         for name, check in self._checks:
             if check(row, ctx) is False:
                 raise self._failed(name, row, ctx)
-        for member, key in self._within:
-            if member.map.find([value(row, ctx) for value in key]) != member.name:
-                raise QueryError(
-                    f'new row for relation "{self._change.table.name}" violates partition constraint',
-                    "23514",
-                    detail=self.shown(row, ctx),
-                    schema=self._change.schema,
-                    table=self._change.table.name,
-                )
-        for view, check in self._options:
-            if check(row, ctx) is False:
-                raise QueryError(
-                    f'new row violates check option for view "{view}"',
-                    "44000",
-                    detail=self.shown(row, ctx),
-                )
-        return row
+        if self._within:
+            self.check_bounds(row, ctx)
+
+    def fits(self, row: Row, ctx: Any) -> bool:
+        """Whether the row belongs in this table, which may be a partition."""
+        return all(member.map.find([value(row, ctx) for value in key]) == member.name for member, key in self._within)
+
+    def check_bounds(self, row: Row, ctx: Any) -> None:
+        """Raises: 23514 unless the row `fits`."""
+        if not self.fits(row, ctx):
+            raise QueryError(
+                f'new row for relation "{self._change.table.name}" violates partition constraint',
+                "23514",
+                detail=self.shown(row, ctx),
+                schema=self._change.schema,
+                table=self._change.table.name,
+            )
 
     def shown(self, row: Row, ctx: Any) -> str:
         """The DETAIL about a row that is refused. Who may not see all rows is told nothing of it."""
@@ -175,12 +183,25 @@ class RowRules:
 
 
 class PartitionRules(RowRules):
-    """The rules of a partitioned table: the partition that a row belongs to completes it."""
+    """The rules of a partitioned table are those of the partition that `route` finds for a row."""
 
-    def __init__(self, change: TableChange, writer: RowWriter, by_partition: Callable[[Row, Any], Row]) -> None:
+    def __init__(self, change: TableChange, writer: RowWriter, route: Callable[[Row, Any], Any]) -> None:
         super().__init__(change, writer)
-        self._by_partition = by_partition
+        self._route = route
 
     def completed(self, row: Row, ctx: Any) -> Row:
-        """The row as its partition completes it."""
-        return self._by_partition(row, ctx)
+        """See `RowRules`."""
+        partition = self._route(row, ctx)
+        made: Row = partition.up(partition.target.rules.completed(partition.down(row), ctx))
+        return made
+
+    def computed(self, row: Row, ctx: Any) -> Row:
+        """See `RowRules`."""
+        partition = self._route(row, ctx)
+        made: Row = partition.up(partition.target.rules.computed(partition.down(row), ctx))
+        return made
+
+    def check(self, row: Row, ctx: Any) -> None:
+        """See `RowRules`."""
+        partition = self._route(row, ctx)
+        partition.target.rules.check(partition.down(row), ctx)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from sys import getsizeof
 from typing import Any, Protocol, TypeVar
 
@@ -17,11 +17,12 @@ from shardforge.keytables import KeyTable
 from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.execute.deferral import Deferral, DeferredCheck
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute.deferral import Deferral, Pending
 from shardforge.sql.execute.spill import SpillFile, SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
-from shardforge.turns import due
+from shardforge.turns import bury, due, each
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
 Row = tuple[Any, ...]
@@ -122,17 +123,14 @@ class ExecContext:
         """Check what was deferred. Raises: 23503 and its kin; the transaction is then rolled back."""
         if self.deferral:
             self.transaction = transaction
-            await self.check_deferred_now()
+            await self.check_deferred_now(everything=True)
 
-    async def check_deferred_now(self, oids: Collection[int] | None = None) -> None:
-        """Check what was deferred of these constraints (None: of all)."""
-        checks = self.deferral.take(oids)
-        if not checks:
-            return
-        assert self.transaction is not None, "what is deferred was deferred in a transaction"
-        self.transaction.begin_statement()
-        for check in checks:
-            await check(Run(self, ()))
+    async def check_deferred_now(self, *, everything: bool = False) -> None:
+        """Do the work that is no longer deferred, or all of it. Triggers among it may bring about more."""
+        while due_now := self.deferral.take(everything=everything):
+            run = Run(self, ())
+            run.redefined = None if self.session is None else self.session.overlay
+            await run.follow(due_now)
 
     def transaction_ended(self) -> None:
         """Forget the transaction and what was deferred in it."""
@@ -154,11 +152,13 @@ class Run:
         "eval",
         "exec",
         "failed",
+        "following",
         "has_seen",
         "memo",
         "memory",
         "outer",
         "params",
+        "redefined",
         "seen",
         "seen_max",
         "transaction",
@@ -190,8 +190,12 @@ class Run:
         """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
         self.failed: int | None = None
         """Which of the rows being inserted the error is about."""
-        self.after: list[DeferredCheck] = []
-        """Foreign keys to check and to follow when the statement has made its changes."""
+        self.after: list[Pending] = []
+        """Checks, actions of foreign keys and triggers that wait until the statement has made its changes."""
+        self.following = False
+        """Whether it has made them, and that work is being done."""
+        self.redefined: CatalogSnapshot | None = None
+        """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
 
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Write a key."""
@@ -206,14 +210,26 @@ class Run:
         self.transaction.delete(key, blind=blind)
 
     async def finish(self) -> None:
-        """The end of the statement: its writes can be seen, and foreign keys are followed until nothing is left."""
+        """The end of the statement: its writes can be seen, and what waits for that is done until nothing is left."""
         self.transaction.writes.hidden = self.written = None
-        if self.after and self.transaction.isolation is Isolation.READ_COMMITTED:
-            self.transaction.begin_statement()
+        deferral = self.exec.deferral
         while self.after:
-            work, self.after = self.after, []
-            for step in work:
-                await step(self)
+            queued, self.after = self.after, []
+            await self.follow([pending for pending in each(queued) if not deferral.defers(pending)])
+            bury(queued)
+
+    async def follow(self, queued: list[Pending]) -> None:
+        """Do work that has waited. Each part sees all that was written before it."""
+        transaction = self.transaction
+        self.following = True
+        if queued and transaction.isolation is Isolation.READ_COMMITTED:
+            transaction.begin_statement()  # a view that is newer than the locks which led to this work
+        for pending in each(queued):
+            transaction.writes.hidden = None
+            await pending.work(self)
+            await self.breathe(WRITE_WORK)
+        transaction.writes.hidden = None
+        bury(queued)
 
     def see(self, rows: int) -> None:
         """Count rows that were read of a table. Raises ManyRowsError."""

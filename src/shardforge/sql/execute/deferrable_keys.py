@@ -10,14 +10,15 @@ Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, MutableMapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from shardforge.chunks import Pile
-from shardforge.hashtables import roomy, table_for
+from shardforge.hashtables import table_for
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.execute.constraints import unique_violation
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.due_checks import DueChecks
 from shardforge.sql.execute.exclusions import Exclusion
 from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.nodes import TableChange
@@ -41,7 +42,7 @@ class DeferrableKeys:
 
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._keys = [
-            _Constraint(index, (Exclusion if index.index.exclusion else _Key)(change, writer, index))
+            _Constraint(change, index, (Exclusion if index.index.exclusion else _Key)(change, writer, index))
             for index in writer.indexes
             if index.index.guarded
         ]
@@ -68,33 +69,18 @@ class Rule(Protocol):
 class _Constraint:
     """A constraint with its time."""
 
-    def __init__(self, index: IndexWriter, rule: Rule) -> None:
+    def __init__(self, change: TableChange, index: IndexWriter, rule: Rule) -> None:
         own = index.index
         self._rule = rule
-        self._timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
+        timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
+        self._due = DueChecks(change.table.id, timing, rule.check)
 
     def expect(self, changes: Sequence[Changed], run: Run) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
         due = table_for(len(changes))
         for change in each(changes):
             due.update(self._rule.due(change, run))
-        if not due:
-            return
-        deferral = run.exec.deferral
-        if deferral.deferred(self._timing):
-            deferral.defer(self._timing, lambda later: self._rule.check(due, later))
-            return
-        memory: MutableMapping[bytes, Row] | None = run.memo.get(self)
-        if memory is not None:
-            memory.update(each(due.items()))
-            run.memo[self] = roomy(memory)
-            return
-        run.memo[self] = due
-
-        async def check(later: Run) -> None:
-            await self._rule.check(later.memo.pop(self), later)
-
-        run.after.append(check)
+        self._due.add(due, run)
 
 
 class _Key:

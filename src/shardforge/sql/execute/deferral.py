@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from shardforge.turns import each
+
 if TYPE_CHECKING:
     from shardforge.sql.execute.context import Run
 
@@ -28,10 +30,20 @@ class Deferrable(Protocol):
     def initially_deferred(self) -> bool: ...
 
 
+class Pending(NamedTuple):
+    """Work that waits for the end of a statement: a check, a foreign key's action or an AFTER trigger."""
+
+    table: int
+    """The table whose change has brought it about."""
+    constraint: Deferrable | None
+    """The constraint that may defer it to the end of the transaction."""
+    work: DeferredCheck
+
+
 class DeferralMark(NamedTuple):
     """What a savepoint brings back."""
 
-    checks: list[tuple[int, DeferredCheck]]
+    checks: list[Pending]
     length: int
     everything: bool | None
     single: dict[int, bool]
@@ -43,7 +55,7 @@ class Deferral:
     __slots__ = ("_checks", "_everything", "_single")
 
     def __init__(self) -> None:
-        self._checks: list[tuple[int, DeferredCheck]] = []
+        self._checks: list[Pending] = []
         self._everything: bool | None = None
         """What SET CONSTRAINTS ALL said last."""
         self._single: dict[int, bool] = {}
@@ -59,9 +71,16 @@ class Deferral:
         said = self._single.get(key.oid, self._everything) if self._single else self._everything
         return key.initially_deferred if said is None else said
 
-    def defer(self, key: Deferrable, check: DeferredCheck) -> None:
-        """Keep a check for later."""
-        self._checks.append((key.oid, check))
+    def defers(self, pending: Pending) -> bool:
+        """Keep the work for the end of the transaction if its constraint is deferred now; whether it is."""
+        if pending.constraint is None or not self.deferred(pending.constraint):
+            return False
+        self._checks.append(pending)
+        return True
+
+    def concerns(self, table: int) -> bool:
+        """Whether a change of this table has left work that still waits."""
+        return any(pending.table == table for pending in each(self._checks))
 
     def set_all(self, *, deferred: bool) -> None:
         """SET CONSTRAINTS ALL."""
@@ -72,10 +91,14 @@ class Deferral:
         """SET CONSTRAINTS of some."""
         self._single = {**self._single, **dict.fromkeys(oids, deferred)}
 
-    def take(self, oids: Collection[int] | None = None) -> list[DeferredCheck]:
-        """The checks due of these constraints (None: of all), which are then no longer kept."""
-        taken = [check for oid, check in self._checks if oids is None or oid in oids]
-        self._checks = [] if oids is None else [c for c in self._checks if c[0] not in oids]
+    def take(self, *, everything: bool) -> list[Pending]:
+        """The work that is no longer deferred, or all of it. It is then no longer kept."""
+        taken: list[Pending] = []
+        kept: list[Pending] = []
+        for pending in each(self._checks):
+            waits = not everything and pending.constraint is not None and self.deferred(pending.constraint)
+            (kept if waits else taken).append(pending)
+        self._checks = kept
         return taken
 
     def mark(self) -> DeferralMark:

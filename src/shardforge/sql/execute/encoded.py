@@ -5,7 +5,7 @@ A row is decoded only where something looks at its values: conditions, foreign k
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Protocol
 
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
@@ -45,7 +45,7 @@ class EncodedInsert:
         self._indexes = [index for index in target.writer.indexes if not index.index.plain]
         self._ruled = target.rules.looks_at_values
         self._numbered = target.writer.key_columns[-1] == ROWID_COLUMN
-        self._followed = target.keys.any or target.deferrable.any or target.triggers is not None
+        self._followed = target.is_followed
 
     def _values(self, portion: Portion, run: Run) -> list[Row]:
         """The rows' values, if anything wants them. Raises: 23514; `run.failed` is then the offset of the row."""
@@ -87,7 +87,9 @@ class EncodedInsert:
         run.transaction.put_new(writes)
         run.exec.usage.of(target.table.id).inserted += len(keys)
         if self._followed:
-            self._follow(keys, values, run)
+            await target.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, values, strict=True)], run)
+            if target.triggers is not None:
+                target.triggers.capture(INSERT, run, new=values)
 
     def _conflict(self, portion: Portion, taken: Collection[bytes], run: Run) -> Exception:
         """The error for the first row that has a key of another one."""
@@ -105,14 +107,3 @@ class EncodedInsert:
                         return target.conflict(row, entry, run)
                     seen.add(entry.key)
         raise AssertionError("a key was taken, or came twice")
-
-    def _follow(self, keys: Sequence[bytes], values: Sequence[Row], run: Run) -> None:
-        target = self._target
-        if target.keys.any:
-            target.keys.inserted(zip(keys, values, strict=True), run)
-        if target.deferrable.any or target.triggers is not None:
-            changes = [Changed(key, None, row) for key, row in zip(keys, values, strict=True)]
-            if target.deferrable.any:
-                target.deferrable.changed(changes, run)
-            if target.triggers is not None:
-                target.triggers.after(INSERT, changes, run)

@@ -214,14 +214,21 @@ class Executable:
                 yield batch
 
     async def begin_rows(self, context: ExecContext) -> Run | None:
-        """A COPY begins: what all its rows run in, where triggers fire for the whole statement."""
+        """A COPY begins: what all its rows run in, where they cannot be finished a batch at a time."""
         root = self._root
         assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
-        if isinstance(root, Insert) and root.target.triggers is None:
+        if isinstance(root, Insert) and not root.ends_as_whole:
             return None
         run = Run(context, ())
         await root.begin(run)
         return run
+
+    async def finish_rows(self, whole: Run) -> None:
+        """The last row of a COPY has come; `whole` is from `begin_rows`."""
+        root = self._root
+        assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
+        await root.end(whole)
+        await whole.finish()
 
     async def insert_rows(
         self,
@@ -240,7 +247,7 @@ class Executable:
         count = done = 0
         try:
             for portion in portions(rows):
-                count += (await root.insert(portion, run))[0]
+                count += await root.insert(portion, run)
                 done += len(portion)
                 await run.changed(len(portion))
         except DatabaseError as error:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
+from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
@@ -13,18 +14,18 @@ from shardforge.sql.execute.conflict import Conflict
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.firstlock import FirstLock
+from shardforge.sql.execute.modifiers import NO_TESTS, Inserter
 from shardforge.sql.execute.onerow import InsertOne, OneRow
-from shardforge.sql.execute.operators import Batches, Change, ValuesScan, chunks
-from shardforge.sql.execute.partition_conflicts import conflict_of
+from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
 from shardforge.sql.execute.partitions import tables_of, target_of
 from shardforge.sql.execute.point import Parameters
 from shardforge.sql.execute.returning import Returning, result_layout
 from shardforge.sql.execute.row_files import KeptRows
-from shardforge.sql.execute.row_tests import tests_of
 from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
 from shardforge.sql.execute.rowwriter import picker
+from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
 from shardforge.sql.execute.target import Target
-from shardforge.sql.execute.triggers import INSERT, UPDATE
+from shardforge.sql.execute.triggers import INSERT
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength
 
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class RowMaker:
-    """Source rows (values of the target columns) -> stored rows: defaults, row numbers, constraints."""
+    """Source rows (values of the target columns) -> rows in the stored layout, with defaults and row numbers."""
 
     def __init__(self, statement: tree.Insert, target: Target) -> None:
         self._target = target
@@ -61,44 +62,11 @@ class RowMaker:
         if statement.condition is not None:
             self._condition = compile_expression(statement.condition, writer.layout)
         self._storage_id = table.storage_id or table.id
-        self.fires = target.triggers is not None and target.triggers.has_before(INSERT)
-        """Whether triggers may change or skip rows."""
 
-    async def rows(self, sources: Sequence[Row], run: Run) -> list[Row]:
-        """Completed stored rows. Raises: 23502, 23514; `run.failed` is then the offset of the row among the sources."""
-        rows = sources if self._identical else await self._arranged(sources, run)
-        kept: Sequence[int] = range(len(rows))
-        if self._condition is not None:
-            kept = run.memo[self] = await self._passing(rows, run)
-            rows = [rows[i] for i in kept]
-        if self.fires:
-            rows, kept = await self._fired(rows, kept, run)
-        completed = self._target.rules.completed
-        made: list[Row] = []
-        try:
-            for row in rows:
-                made.append(completed(row, run))  # noqa: PERF401 - how many there are says which one failed
-        except DatabaseError:
-            run.failed = kept[len(made)]
-            raise
-        return made
-
-    async def _fired(self, rows: Sequence[Row], kept: Sequence[int], run: Run) -> tuple[list[Row], list[int]]:
-        """The rows as triggers leave them, and their offsets."""
-        assert self._target.triggers is not None, "asked only where some fire"
-        found: list[tuple[Row, int]] = []
-        for row, offset in zip(rows, kept, strict=True):
-            run.failed = offset
-            changed = await self._target.triggers.before(INSERT, None, row, run)
-            if changed is not None:
-                found.append((changed, offset))
-        run.failed = None
-        offsets = run.memo[self] = [offset for _, offset in found]
-        return [row for row, _ in found], offsets
-
-    async def _passing(self, rows: Sequence[Row], run: Run) -> list[int]:
+    async def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
         """The offsets of the rows for which COPY's condition holds."""
-        assert self._condition is not None, "asked only where there is one"
+        if self._condition is None:
+            return range(len(rows))
         passing = []
         for offset, row in enumerate(rows):
             run.failed = offset
@@ -107,16 +75,10 @@ class RowMaker:
         run.failed = None
         return passing
 
-    def source(self, stored: int, run: Run) -> int:
-        """The offset among the sources of a row that is stored."""
-        return stored if self._condition is None and not self.fires else run.memo[self][stored]
-
-    def sources(self, given: Sequence[Row], run: Run) -> Sequence[Row]:
-        """The sources of the rows that are stored."""
-        return given if not self.fires else [given[offset] for offset in run.memo[self]]
-
-    async def _arranged(self, sources: Sequence[Row], run: Run) -> list[Row]:
+    async def rows(self, sources: Sequence[Row], run: Run) -> Sequence[Row]:
         """The values of each row in the stored order, with defaults and row numbers."""
+        if self._identical:
+            return sources
         pick = self._pick
         if not self._defaults and not self.numbered:
             return [tuple(pick((*row, None))) for row in sources]
@@ -135,7 +97,7 @@ class RowMaker:
     def one_row(self, source: Function) -> OneRow | None:
         """The way of one row of VALUES, when nothing but the row itself is to be stored and nothing may wait."""
         target = self._target
-        if self._default_may_wait or target.writer.indexes or target.keys.any or target.triggers is not None:
+        if self._default_may_wait or target.writer.indexes or target.is_followed:
             return None
         numbered = self._storage_id if self.numbered else None
         return InsertOne(source, self._defaults, self._pick, numbered, target)
@@ -144,7 +106,7 @@ class RowMaker:
         """The key of one row of VALUES, unless a default or a trigger has a part in it."""
         writer = self._target.writer
         key = [writer.position[attnum] for attnum in (*writer.key_columns, *writer.primary.shard_key)]
-        if self.numbered or self.fires or any(self._order[place] >= self._width for place in key):
+        if self.numbered or self._target.has_before(INSERT) or any(self._order[place] >= self._width for place in key):
             return None
         pick, row_key, missing = self._pick, writer.row_key, (None,) * (len(self._defaults) + 2)
 
@@ -162,45 +124,63 @@ class RowMaker:
         return number
 
 
-class Insert(Change):
+class Insert(TableChanging):
     """INSERT; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Insert, compiler: Compiler) -> None:
-        super().__init__(node.columns)
         statement = node.statement
-        self.target = target_of(node.change)
+        self.target = target = target_of(node.change)
+        tests = new_row_tests(node, target, compiler)
+        self._inserter = Inserter(target, tests)
+        self._conflict = None if statement.conflict is None else Conflict(node, self._inserter, tests.options, compiler)
+        updater = None if self._conflict is None else self._conflict.updater
+        super().__init__(node.columns, [self._inserter] if updater is None else [self._inserter, updater])
         self._source = compiler.compile(node.source)
-        self._maker = RowMaker(statement, self.target)
-        self._tests = tests_of(node.tests, self.target.writer.layout, compiler, self.target.rules.shown)
-        self._conflict = (
-            None
-            if statement.conflict is None
-            else conflict_of(self.target, lambda clause, target: Conflict(clause, target, node, compiler), statement)
+        self._maker = RowMaker(statement, target)
+        layout = result_layout(statement.row, target.writer.position, self._source.columns)
+        self._returning = Returning(node, layout, compiler, target) if statement.returning is not None else None
+        self.fires = self._inserter.in_turn
+        """Whether triggers may change or skip rows."""
+        tables = {part.table.id: part for part in tables_of(node.change)}
+        self.ends_as_whole = target.fires or any(
+            one.target.id in tables or node.change.within for part in tables.values() for one in part.references
         )
-        layout = result_layout(statement.row, self.target.writer.position, self._source.columns)
-        self._returning = Returning(node, layout, compiler, self.target) if statement.returning is not None else None
-        self.fires = self._maker.fires
+        """Whether a COPY has to end after all its rows: triggers fire, or a row may refer to a later one."""
         self.acts = acts((node.source, statement.defaults))
         self._keep_apart = not self.acts and (
-            any(reads_table(node.source, oid) for oid in tables_of(node.change))
+            any(reads_table(node.source, oid) for oid in tables)
             or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         )
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         if single is not None:
             if node.change.partitions is None:
                 self.first_lock = self._maker.first_lock(single)
-            if self._conflict is None and self._returning is None and self._tests is None:
+            if self._conflict is None and self._returning is None and tests == NO_TESTS:
                 self.one_row = self._maker.one_row(single)
+
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+        """(how many rows were inserted or updated, the RETURNING rows)."""
+        if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
+            return await self._insert(await self._source.all_rows(run), run, in_order=True)
+        result: list[Row] = Pile([row async for batch in self._returned(run) for row in batch])
+        return run.memo[self], result
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         await self.begin(run)
+        async with aclosing(self._returned(run)) as returned:
+            async for batch in returned:
+                yield batch
+        await self.end(run)
+
+    async def _returned(self, run: Run) -> Batches:
+        """Insert the rows of the source, and give the RETURNING rows as they come."""
         count = 0
         if self.acts:
             run.transaction.writes.hide()
         async with aclosing(self._sources(run)) as source:
             async for batch in source:
                 for portion in chunks(batch, 1) if self.acts else portions(batch):
-                    done, result = await self.insert(portion, run)
+                    done, result = await self._insert(portion, run, in_order=True)
                     count += done
                     if result:
                         yield result
@@ -222,59 +202,64 @@ class Insert(Change):
                 async for batch in source:
                     yield batch
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
-        """(how many rows were inserted or updated, the RETURNING rows)."""
-        if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
-            if self.target.triggers is not None:
-                await self.begin(run)
-            return await self.insert(await self._source.all_rows(run), run)
-        rows = await self.all_rows(run)
-        return run.memo[self], rows
-
-    async def begin(self, run: Run) -> None:
-        """Triggers that fire for the statement."""
-        triggers = self.target.triggers
-        if triggers is not None:
-            if self._conflict is not None and self._conflict.assigned is not None:
-                await triggers.begin(run, (INSERT, None), (UPDATE, self._conflict.assigned))
-            else:
-                await triggers.begin(run, (INSERT, None))
-
     async def check(self, sources: Sequence[Row], run: Run) -> None:
-        """Raise what is wrong with a row by itself."""
-        await self._maker.rows(sources, run)
+        """Raise what is wrong with a row by itself, for COPY; `run.failed` is then its offset."""
+        rows = await self._maker.rows(sources, run)
+        for offset in await self._maker.passing(rows, run):
+            try:
+                await self._inserter.proposed([rows[offset]], run)
+            except DatabaseError:
+                run.failed = offset
+                raise
 
-    async def insert(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
-        """Insert rows of the target columns: (how many were inserted or updated, the RETURNING rows)."""
-        if self._maker.fires and len(sources) > 1:
+    async def insert(self, sources: Sequence[Row], run: Run) -> int:
+        """Insert rows of the target columns, for COPY; how many. After an error `run.failed` is a row's offset."""
+        return (await self._insert(sources, run, in_order=False))[0]
+
+    async def _insert(self, sources: Sequence[Row], run: Run, *, in_order: bool) -> tuple[int, list[Row]]:
+        """(how many rows were inserted or updated, the RETURNING rows).
+
+        `in_order`: a duplicate key is reported before what is wrong with a later row. COPY looks at its keys last.
+        """
+        if self.fires and len(sources) > 1:
             return await self._insert_apart(sources, run)
         rows = await self._maker.rows(sources, run)
-        if self._tests is not None:
-            await self._tests.check(rows, run)
-        sources = self._maker.sources(sources, run)
-        if self._conflict is None:
-            try:
-                await self.target.insert(rows, run, numbered=self._maker.numbered)
-            except DatabaseError:
-                if run.failed is not None:
-                    run.failed = self._maker.source(run.failed, run)
-                raise
-            if self._returning is None:
-                return len(rows), []
-            stored: list[tuple[Row, Row]] = list(zip(rows, sources, strict=True))
-        else:
-            stored = await self._conflict.insert(rows, sources, run)
+        kept = await self._maker.passing(rows, run)
+        if len(kept) < len(rows):
+            rows, sources = [rows[offset] for offset in kept], [sources[offset] for offset in kept]
+        try:
+            stored = await self._store(rows, sources, run, in_order=in_order)
+        except DatabaseError:
+            if run.failed is not None and run.failed < len(kept):
+                run.failed = kept[run.failed]
+            raise
         if self._returning is None or not stored:
             return len(stored), []
-        combined = [row + source for row, source in stored]
-        return len(stored), await self._returning.rows(combined, run)
+        return len(stored), await self._returning.rows([row + source for row, source in stored], run)
+
+    async def _store(
+        self, rows: Sequence[Row], sources: Sequence[Row], run: Run, *, in_order: bool
+    ) -> list[tuple[Row, Row]]:
+        """(stored row, source row) of each row that was inserted or has updated another."""
+        try:
+            proposed = await self._inserter.proposed(rows, run)
+        except DatabaseError as error:
+            if in_order and run.failed and error.sqlstate.startswith(("23", "42501")):
+                await self._store(rows[: run.failed], sources[: run.failed], run, in_order=True)
+            raise
+        if not proposed:
+            return []
+        if self._conflict is not None:
+            return await self._conflict.insert(proposed, sources, run)
+        await self._inserter.store(proposed, run, numbered=self._maker.numbered)
+        return list(zip(proposed, sources, strict=True))
 
     async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
         """One row after the other, so that triggers see those before it."""
         count, result = 0, []
         for offset, source in enumerate(sources):
             try:
-                done, rows = await self.insert([source], run)
+                done, rows = await self._insert([source], run, in_order=False)
             except DatabaseError:
                 run.failed = offset
                 raise

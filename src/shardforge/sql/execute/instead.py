@@ -9,13 +9,13 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints import shown_row
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.operators import Change
 from shardforge.sql.execute.returning import Returning, result_layout
+from shardforge.sql.execute.row_tests import tests_of
 from shardforge.sql.execute.rows import evaluated_once
 from shardforge.sql.execute.rowwriter import stored_positions
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
@@ -40,15 +40,20 @@ class ThroughTriggers(Change):
         self._assigned: frozenset[int] | None = None
         layout = result_layout(node.statement.row, self._position, self._source.columns)
         self._returning = None if node.statement.returning is None else Returning(node, layout, compiler)
-        self._options = [(view, compile_expression(test, layout)) for view, test in node.change.check_options]
+        options = None if isinstance(node, nodes.Delete) else node.options
+        self._options = tests_of(options, layout, compiler, self._shown)
 
     @abstractmethod
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         """The view's row as it is and as it is to be."""
 
     async def begin(self, run: Run) -> None:
-        """Triggers that fire for the statement."""
-        await self.triggers.begin(run, (self._operation, self._assigned))
+        """Fire the BEFORE STATEMENT triggers."""
+        await self.triggers.begin(self._operation, run, self._assigned)
+
+    async def end(self, run: Run) -> None:
+        """Queue the AFTER STATEMENT triggers."""
+        await self.triggers.end(self._operation, run, self._assigned)
 
     async def change(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows the triggers have changed, the RETURNING rows)."""
@@ -59,6 +64,7 @@ class ThroughTriggers(Change):
             count += done
             result += rows
             await run.changed(len(portion))
+        await self.end(run)
         return count, result
 
     async def pass_on(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
@@ -68,21 +74,15 @@ class ThroughTriggers(Change):
             old, new = await self._row(source, run)
             row = await self.triggers.instead(self._operation, old, new, run)
             if row is not None:
-                self._check(row, run)
+                if self._options is not None:
+                    await self._options.check([row], run)
                 combined.append(row + source)
         if self._returning is None or not combined:
             return len(combined), []
         return len(combined), await self._returning.rows(combined, run)
 
-    def _check(self, row: Row, run: Run) -> None:
-        """Raises: 44000 when the row is none of a view above that has a check option."""
-        for view, test in self._options:
-            if test(row, run) is False:
-                raise QueryError(
-                    f'new row violates check option for view "{view}"',
-                    "44000",
-                    detail=shown_row(self._table, tuple(self._position), row, run.eval.settings),
-                )
+    def _shown(self, row: Row, run: Run) -> str:
+        return shown_row(self._table, tuple(self._position), row, run.eval.settings)
 
 
 class InsertThroughTriggers(ThroughTriggers):
@@ -98,9 +98,13 @@ class InsertThroughTriggers(ThroughTriggers):
             if attnum not in statement.targets
         ]
 
-    async def insert(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
-        """Insert rows of the target columns, for COPY."""
-        return await self.pass_on(sources, run)
+    async def insert(self, sources: Sequence[Row], run: Run) -> int:
+        """Insert rows of the target columns, for COPY. It counts a row whatever the INSTEAD OF triggers return."""
+        for offset, source in enumerate(sources):
+            run.failed = offset
+            await self.pass_on([source], run)
+        run.failed = None
+        return len(sources)
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         values: list[Any] = [None] * len(self._position)

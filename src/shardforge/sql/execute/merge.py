@@ -2,11 +2,14 @@
 
 The target's rows are locked before the first change. A row of the target that two rows of the source would change is an
 error. All changes see the rows as they were when the statement began, as those of WITH do.
+The clauses change their rows one clause after the other; where triggers fire, the rows keep the order of the source.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from shardforge.chunks import Pile
@@ -15,7 +18,9 @@ from shardforge.hashtables import key_set
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.ctes import CteOperator, rows_of
 from shardforge.sql.execute.locking import Restart
-from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.table_changing import TableChanging
+from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE
+from shardforge.sql.execute.update import Update
 from shardforge.sql.plan import nodes
 from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
@@ -24,28 +29,43 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-class Merge(Change):
+class Merge(TableChanging):
     """MERGE; `run.memo[self]` is the number of rows."""
 
-    def __init__(self, node: nodes.Merge, compiler: Compiler, changes: Sequence[Change]) -> None:
-        super().__init__(node.columns)
+    def __init__(self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableChanging]) -> None:
+        by_operation = {modifier.operation: modifier for change in changes for modifier in change.modifiers}
+        super().__init__(node.columns, [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation])
+        updaters = [change.updater for change in changes if isinstance(change, Update)]
+        for updater in updaters:  # UPDATE OF is about the columns of all clauses
+            updater.assign(frozenset().union(*(other.assigned for other in updaters)))
+            updater.captures_moves = False
+        self._in_order = any(modifier.target.fires for modifier in self.modifiers)
         merged = node.merged
         plan = compiler.compile(merged.plan)
         self._merged = CteOperator(merged.name, plan, None, merged.union_all, merged.types, modifies=False)
         self._key, self._which = plan.layout[node.key], plan.layout[node.which]
         self._changing = node.changing
-        self._changes = changes
+        self._changes = dict(zip(node.places, changes, strict=True))
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted, updated or deleted, nothing)."""
         with Account(run) as account:
             run.memo[self._merged.name] = self._merged, account
             run.ctes.pop(self._merged.name, None)
             await self._lock(run)
-            count = 0
-            for change in self._changes:
-                count += (await change.change(run))[0]
-        return count, []
+            if self._in_order:
+                return await self._change_in_order(run), []
+            return sum([(await change.change_rows(run))[0] for change in self._changes.values()]), []
+
+    async def _change_in_order(self, run: Run) -> int:
+        """Give the clauses their rows as the source has them."""
+        name, count = self._merged.name, 0
+        for batch in await rows_of(run, name):
+            for place, rows in groupby(batch, itemgetter(self._which)):
+                if place in self._changes:
+                    run.ctes[name] = [list(rows)]
+                    count += (await self._changes[place].change_rows(run))[0]
+        return count
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""

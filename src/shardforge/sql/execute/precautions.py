@@ -42,9 +42,11 @@ def precautions_for(root: nodes.Node) -> Precautions:
 def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:
     """(hides, undoes); `locks`: whether its source has FOR UPDATE or its kin."""
     late = [change.returning]
+    if not isinstance(change, nodes.Delete):
+        late += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
     if isinstance(change, nodes.Insert):
-        if change.resolution is not None:
-            late.append(change.resolution.plan)
+        late += [values.plan for values in (change.where, change.assigned) if values is not None]
+        late += [tests.values.plan for tests in (change.met, change.updated) if tests is not None]
         undoes = locks and acts(change.statement)
     else:
         undoes = acts(change.source)  # functions of the condition run before the rows are locked

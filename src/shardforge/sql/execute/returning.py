@@ -53,8 +53,8 @@ class Returning:
     async def rows(self, combined: list[Row], run: Run) -> list[Row]:
         """The result rows."""
         if self._partitioned is not None:
-            width, owner = len(self._partitioned.writer.attnums), self._partitioned.owner
-            combined = Pile((*row, owner(row[:width], run)) for row in each(combined))
+            width, owner = len(self._partitioned.writer.attnums), self._partitioned.of_row
+            combined = Pile((*row, owner(row[:width], run).target.table.id) for row in each(combined))
         if self._plan is not None:
             run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(combined))
             return await self._plan.all_rows(run)

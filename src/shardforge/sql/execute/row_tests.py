@@ -1,4 +1,4 @@
-"""Row security of rows that are written: each must fulfil the policies before it is stored.
+"""Expressions over rows that a change has at hand, and the tests of policies and check options on them.
 
 Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecWithCheckOptions).
 """
@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.operators import GivenRows, Operator
-from shardforge.sql.execute.rows import evaluated, row_function
+from shardforge.sql.execute.rows import evaluated, may_wait, row_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
 from shardforge.turns import each
@@ -25,30 +25,44 @@ if TYPE_CHECKING:
 Shown: TypeAlias = Callable[[Row, Run], str]
 
 
+class RowValues:
+    """Expressions over rows that are laid out by `layout`."""
+
+    def __init__(self, values: nodes.RowValues, layout: Mapping[ColumnId, int], compiler: Compiler) -> None:
+        self._plan: Operator | None = None
+        if values.plan is None:
+            self._values = row_function(values.expressions, layout)
+            self._may_wait = may_wait(values.expressions)
+        else:
+            self._given = GivenRows(values.given)
+            self._pick = picker([layout[column] for column in values.given])
+            self._plan = compiler.compile_over(values.plan, self._given)
+
+    async def of(self, rows: Sequence[Row], run: Run) -> list[Row]:
+        """The values of the expressions, for each row."""
+        if self._plan is not None:
+            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(rows))
+            return await self._plan.all_rows(run)
+        if self._may_wait:
+            return await evaluated(self._values, rows, run)
+        return [self._values(row, run) for row in each(rows)]
+
+
 class RowTests:
     """The tests of one kind of rows, laid out by `layout`."""
 
     def __init__(self, tests: nodes.RowTests, layout: Mapping[ColumnId, int], compiler: Compiler, shown: Shown) -> None:
         self._shown = shown
         self._tests = tests.tests
-        self._plan: Operator | None = None
-        if tests.plan is None:
-            self._values = row_function([test.condition for test in tests.tests], layout)
-        else:
-            self._given = GivenRows(tests.given)
-            self._pick = picker([layout[column] for column in tests.given])
-            self._plan = compiler.compile_over(tests.plan, self._given)
+        self._values = RowValues(tests.values, layout, compiler)
 
     async def check(self, rows: Sequence[Row], run: Run) -> None:
-        """Raises: 42501 or 44000 for the first row that fails."""
-        if self._plan is None:
-            found = await evaluated(self._values, rows, run)
-        else:
-            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(rows))
-            found = await self._plan.all_rows(run)
-        for row, values in zip(each(rows), found, strict=True):
+        """Raises: 42501 or 44000 for the first row that fails; `run.failed` is then its offset."""
+        found = await self._values.of(rows, run)
+        for offset, (row, values) in enumerate(zip(each(rows), found, strict=True)):
             for test, value in zip(self._tests, values, strict=True):
                 if value is not True:
+                    run.failed = offset
                     detail = self._shown(row, run) if test.sqlstate == "44000" else ""
                     raise QueryError(test.message, test.sqlstate, detail=detail)
 

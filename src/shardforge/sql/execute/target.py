@@ -8,20 +8,24 @@ own: the row's protects them. Nor does a row whose key is a number that was draw
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from shardforge.chunks import Pile
 from shardforge.hashtables import distinct, key_set, table_for
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.bind.walk import references
+from shardforge.sql.catalog.descriptors import Index, Trigger
 from shardforge.sql.execute.constraints import RowRules, unique_violation
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.foreign_keys import ForeignKeys
 from shardforge.sql.execute.rowwriter import Entry, IndexWriter, RowWriter
-from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, triggers_of
+from shardforge.sql.execute.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.turns import WIDE_ROW, breathe, each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+
+if TYPE_CHECKING:
+    from shardforge.sql.execute.key_actions import Incoming
 
 
 class Changed(NamedTuple):
@@ -30,6 +34,15 @@ class Changed(NamedTuple):
     key: bytes
     old: Row | None
     new: Row | None
+
+
+class Affected(NamedTuple):
+    """The columns that an update of some of them concerns."""
+
+    named: frozenset[int]
+    """For UPDATE OF: those that are set, and the generated ones that follow."""
+    changed: frozenset[int]
+    """Those whose values may differ afterwards: all, where a trigger may change the row."""
 
 
 class Target:
@@ -45,11 +58,14 @@ class Target:
         self.triggers = (
             triggers_of(change.table, change.schema, self.writer.position) if change.table.triggers else None
         )
+        self.fires = self.triggers is not None
+        """Whether triggers fire for a change of the table, or of one of its partitions."""
+        self._affected: dict[frozenset[int], Affected] = {}
 
     # ---- inserting -------------------------------------------------------------------------------
 
-    async def insert(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> None:
-        """Store new, completed rows; `numbered`: their keys are row numbers just drawn, so nobody has them.
+    async def insert(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> list[bytes]:
+        """Store new, completed rows, and give their keys. `numbered`: those are row numbers that nobody else has.
 
         Raises: 23505; `run.failed` is then the offset of the row.
         """
@@ -82,12 +98,9 @@ class Target:
                     new.add(entry.key)
                 put(entry.key, key, blind=not entry.unique)
             put(key, encode(row), blind=numbered)
-        if self.keys.any:
-            self.keys.inserted(zip(keys, rows, strict=True), run)
-        if self.deferrable.any:
-            self.deferrable.changed([Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
-        if self.triggers is not None:
-            self.triggers.after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
+        if self.is_followed:
+            await self.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
+        return keys
 
     async def taken(self, keys: Sequence[bytes], run: Run) -> Mapping[bytes, bytes]:
         """Lock keys for writing; what is stored under those that exist."""
@@ -113,8 +126,24 @@ class Target:
 
     # ---- changing --------------------------------------------------------------------------------
 
-    def keeps_place(self, attnums: frozenset[int]) -> bool:
+    def affected(self, assigned: frozenset[int]) -> Affected:
+        """What an update that sets these columns concerns."""
+        found = self._affected.get(assigned)
+        if found is None:
+            change, fires = self.change, has_before(self.table, UPDATE)
+            inputs = {change.row[attnum] for attnum in assigned if attnum in change.row}
+            named = assigned | {a for a, value in change.generated if fires or not inputs.isdisjoint(references(value))}
+            changed = frozenset(self.writer.attnums) if fires else assigned | dict(change.generated).keys()
+            found = self._affected[assigned] = Affected(named, frozenset(changed))
+        return found
+
+    def leaves_partition(self, change: Changed, ctx: Any) -> bool:
+        """Whether an updated row no longer belongs in the partition that has it."""
+        return bool(self.change.within) and not self.rules.fits(change.new or (), ctx)
+
+    def keeps_place(self, assigned: frozenset[int]) -> bool:
         """Whether an update of these columns concerns no other key than the row's: none that moves, no foreign key."""
+        attnums = self.affected(assigned).changed
         if self._moves(attnums) or self._touched(attnums, moves=False):
             return False
         change = self.change
@@ -135,15 +164,14 @@ class Target:
             if moves or index.depends_on_all or not attnums.isdisjoint(index.columns)
         ]
 
-    async def update(
-        self, changes: Sequence[Changed], attnums: frozenset[int], run: Run, assigned: frozenset[int] | None = None
-    ) -> None:
-        """Replace locked rows by completed new ones, of which only columns `attnums` differ. Raises: 23505.
+    async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
+        """Replace locked rows by completed new ones, in which the columns `assigned` were set. Raises: 23505.
 
         Rows whose keys change are locked for that: others may refer to the keys.
-        `assigned`: the columns that the statement names, if triggers may have changed others.
         """
         run.exec.usage.of(self.table.id).updated += len(changes)
+        affected = self.affected(assigned)
+        attnums = affected.changed
         moves = self._moves(attnums)
         touched = self._touched(attnums, moves=moves)
         if not moves and not touched:
@@ -155,12 +183,8 @@ class Target:
                     await run.changed(len(portion))
         else:
             await self._move(changes, touched, run)
-        if self.keys.any:
-            self.keys.updated(changes, attnums, run)
-        if self.deferrable.any:
-            self.deferrable.changed(changes, run)
-        if self.triggers is not None:
-            self.triggers.after(UPDATE, changes, run, assigned or attnums)
+        if self.is_followed:
+            await self.follow(UPDATE, changes, run, affected)
 
     def _overwrite(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that stay where they are, in the table and in every index."""
@@ -248,7 +272,19 @@ class Target:
     # ---- deleting --------------------------------------------------------------------------------
 
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
-        """Remove locked rows. A change with a new row: that goes to another partition, and foreign keys follow it."""
+        """Remove locked rows."""
+        await self._remove(changes, run)
+        if self.is_followed:
+            await self.follow(DELETE, changes, run)
+
+    async def move_out(self, change: Changed, run: Run) -> None:
+        """Remove a row that goes to another partition. Only the foreign keys to this very partition lose it."""
+        await self.taken([change.key], run)  # an update holds a weaker lock
+        await self._remove([change], run)
+        own = [incoming for incoming in self.keys.incoming if incoming.declared_on == self.table.id]
+        await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None))
+
+    async def _remove(self, changes: Sequence[Changed], run: Run) -> None:
         writer = self.writer
         run.exec.usage.of(self.table.id).deleted += len(changes)
         unique: list[bytes] = Pile()
@@ -277,39 +313,70 @@ class Target:
             for key in keys:
                 run.delete(key, blind=True)
             await run.changed(len(keys))
-        if self.keys.any:
-            self.keys.deleted(changes, run)
-        if self.deferrable.any or self.triggers is not None:
-            gone = Pile(change if change.new is None else change._replace(new=None) for change in each(changes))
-            if self.deferrable.any:
-                self.deferrable.changed(gone, run)
-            if self.triggers is not None:
-                self.triggers.after(DELETE, gone, run)
 
-    # ---- triggers that fire before -----------------------------------------------------------------
+    # ---- triggers and foreign keys -----------------------------------------------------------------
 
-    async def before_update(self, old: Row, new: Row, run: Run, attnums: frozenset[int]) -> Row | None:
-        """The completed row that replaces `old`; None when a trigger leaves it as it is. Raises: as `completed`."""
-        if self.triggers is not None:
-            changed = await self.triggers.before(UPDATE, old, new, run, attnums)
-            if changed is None:
-                return None
-            new = changed
-        return self.rules.completed(new, run)
+    def has_before(self, operation: str) -> bool:
+        """Whether a trigger may change or skip a row before the operation."""
+        return has_before(self.table, operation)
 
-    async def before_delete(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
-        """The rows to delete: those that no trigger keeps."""
-        if self.triggers is None or not self.triggers.has_before(DELETE):
-            return changes
-        gone: list[Changed] = Pile()
+    async def before(
+        self, operation: str, old: Row | None, new: Row | None, run: Run, assigned: frozenset[int] = frozenset()
+    ) -> Row | None:
+        """The row that is to be stored (or deleted) once BEFORE triggers have fired; None when they skip it."""
+        if self.triggers is None:
+            return old if new is None else new
+        columns = self.affected(assigned).named if operation == UPDATE else None
+        return await self.triggers.before(operation, old, new, run, columns, self.rules.fits)
+
+    @property
+    def is_followed(self) -> bool:
+        """Whether a change may leave work for the end of the statement."""
+        return self.keys.any or self.deferrable.any or self.triggers is not None
+
+    async def follow(
+        self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
+    ) -> None:
+        """Queue that work for rows that were written: row by row where triggers see the order, else for all at once."""
+        triggers = self._after_triggers(operation, affected)
+        incoming = [] if operation == INSERT else self.keys.affected(None if affected is None else affected.changed)
+        if len(changes) == 1 or not (triggers or any(one.child.fires for one in incoming)):
+            await self._queue(operation, changes, run, incoming, triggers)
+            return
+        apart = [one for one in incoming if one.follows_each(changes)]
+        for one in incoming:
+            if one not in apart:
+                one.lose(changes, run)
         for change in each(changes):
-            row = await self.triggers.before(DELETE, change.old, None, run)
-            if row is not None:
-                gone.append(change)
-        return gone
+            await self._queue(operation, [change], run, apart, triggers)
 
-    def changed_columns(self, assigned: frozenset[int]) -> frozenset[int]:
-        """The columns that an update of these may change: all, where a trigger may."""
-        if self.triggers is None or not self.triggers.has_before(UPDATE):
-            return assigned
-        return assigned | frozenset(self.writer.attnums)
+    def _after_triggers(self, operation: str, affected: Affected | None) -> list[Trigger]:
+        columns = None if affected is None else affected.named
+        return [] if self.triggers is None else self.triggers.firing("a", operation, columns)
+
+    async def _queue(
+        self,
+        operation: str,
+        changes: Sequence[Changed],
+        run: Run,
+        incoming: Sequence[Incoming],
+        triggers: Sequence[Trigger],
+    ) -> None:
+        """Queue the work of some rows. Where `triggers` fire, it is one row."""
+        if triggers:
+            await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
+        for one in incoming:
+            one.lose(changes, run)
+        if operation != DELETE:
+            self.keys.expect(changes, run, alone=bool(triggers))
+        if self.deferrable.any:
+            self.deferrable.changed(changes, run)
+        if triggers:
+            await self._queue_triggers([t for t in triggers if t.name >= FOREIGN_KEY_NAME], operation, changes, run)
+
+    async def _queue_triggers(
+        self, triggers: Sequence[Trigger], operation: str, changes: Sequence[Changed], run: Run
+    ) -> None:
+        if triggers and self.triggers is not None:
+            for _, old, new in changes:
+                await self.triggers.after(triggers, operation, old, new, run)

@@ -3,58 +3,69 @@
     before the statement, before each row (which may change or skip it), after each row and after the statement;
     instead of changing a row of a view
 
-What fires afterwards waits in `run.after`, behind the foreign keys. Triggers of one moment fire in the order of their
-names. Source: PostgreSQL 15, src/backend/commands/trigger.c.
+An AFTER trigger waits in `run.after`; its WHEN is evaluated before it is put there. Triggers of one moment fire in the
+order of their names. The changes in a statement's WITH and the actions of foreign keys belong to that statement: they
+share its statement triggers and transition tables, until a trigger has read those tables.
+Source: PostgreSQL 15, src/backend/commands/trigger.c.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import Final
 
 from shardforge.chunks import Pile
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.deferral import DeferredCheck
+from shardforge.sql.execute.deferral import Pending
 from shardforge.sql.types.values import Record
-from shardforge.turns import each
-
-if TYPE_CHECKING:
-    from shardforge.sql.execute.target import Changed
 
 INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"
 _LETTERS: Final = {INSERT: "i", UPDATE: "u", DELETE: "d", TRUNCATE: "t"}
 BEGUN: Final = "triggers"
 """In `run.memo`: the statements, as (table, operation), whose triggers have fired before it."""
-END: Final = "after the statement"
+FOREIGN_KEY_NAME: Final = "RI_ConstraintTrigger"
+"""Foreign keys take their turn among a row's AFTER triggers under this name, as in PostgreSQL."""
+
+Columns = frozenset[int] | None
+"""The columns that an UPDATE sets; None for other operations."""
+
+
+@dataclass(slots=True, eq=False)
+class Transition:
+    """The rows that one operation of a statement has changed in a table."""
+
+    old: list[Record] = field(default_factory=Pile)
+    new: list[Record] = field(default_factory=Pile)
+    endings: int = 0
+    """How often the AFTER STATEMENT triggers were queued. Only the last time counts."""
 
 
 @dataclass(slots=True, eq=False)
 class Event:
-    """Why a trigger fires. `rows` are all that the statement has changed, for transition tables."""
+    """Why a trigger fires."""
 
     operation: str
     table: Table
     schema: str
     old: Record | None = None
     new: Record | None = None
-    rows: Sequence[tuple[Record | None, Record | None]] = ()
-
-
-@dataclass(slots=True, eq=False)
-class _Changes:
-    """What a statement has changed so far, for the triggers that fire after it."""
-
-    rows: list[tuple[Record | None, Record | None]] = field(default_factory=Pile)
-    told: int = 0
-    """Rows whose triggers have fired."""
+    transition: Transition | None = None
 
 
 def triggers_of(table: Table, schema: str, position: Mapping[int, int]) -> Triggers | None:
     """The triggers of a table that are enabled; None for none."""
     enabled = sorted((t for t in table.triggers if t.enabled in ("O", "A")), key=lambda t: t.name)
     return Triggers(table, schema, enabled, position) if enabled else None
+
+
+def has_before(table: Table, operation: str) -> bool:
+    """Whether a trigger of the table may change or skip a row before the operation."""
+    letter = _LETTERS[operation]
+    return any(t.row and t.timing == "b" and letter in t.events and t.enabled in ("O", "A") for t in table.triggers)
 
 
 class Triggers:
@@ -68,9 +79,12 @@ class Triggers:
         self._places = [position[column.id] for column in columns] if position else []
         self._types = tuple(column.type_oid for column in columns)
         self._names = tuple(column.name for column in columns)
-        self._transitions = any(t.old_table or t.new_table for t in enabled)
+        self._generated = [place for place, column in enumerate(columns) if column.generated is not None]
+        self._old_tables = "".join(t.events for t in enabled if t.old_table)
+        self._new_tables = "".join(t.events for t in enabled if t.new_table)
 
-    def _firing(self, timing: str, operation: str, *, row: bool, columns: frozenset[int] | None) -> list[Trigger]:
+    def firing(self, timing: str, operation: str, columns: Columns = None, *, row: bool = True) -> list[Trigger]:
+        """The triggers of one moment, in their order."""
         letter = _LETTERS[operation]
         return [
             t
@@ -81,108 +95,123 @@ class Triggers:
             and (not t.columns or columns is None or operation != UPDATE or not columns.isdisjoint(t.columns))
         ]
 
-    def has_before(self, operation: str) -> bool:
-        """Whether a row may be changed or skipped before the operation."""
-        return bool(self._firing("b", operation, row=True, columns=None))
+    def _record(self, row: Row) -> Record:
+        return Record([row[place] for place in self._places], self._types, self._names)
 
-    def _record(self, row: Row | None) -> Record | None:
-        return None if row is None else Record([row[place] for place in self._places], self._types, self._names)
+    def _event(self, operation: str, old: Row | None = None, new: Row | None = None) -> Event:
+        before, after = (None if row is None else self._record(row) for row in (old, new))
+        return Event(operation, self._table, self._schema, before, after)
 
     # ---- statements ------------------------------------------------------------------------------
 
-    async def begin(self, run: Run, *operations: tuple[str, frozenset[int] | None]) -> None:
-        """A statement of these operations begins, each with the columns that it sets. However often the statement
-        starts again, what fires before it does so once."""
+    async def begin(self, operation: str, run: Run, columns: Columns = None) -> None:
+        """Fire the BEFORE STATEMENT triggers: once, however often the statement starts again."""
         begun: set[tuple[int, str]] = run.memo.setdefault(BEGUN, set())
-        for operation, columns in operations:
-            if (self._table.id, operation) not in begun:
-                begun.add((self._table.id, operation))
-                for trigger in self._firing("b", operation, row=False, columns=columns):
-                    await self._fire(trigger, Event(operation, self._table, self._schema), run)
-        for operation, columns in reversed(operations):
-            last = self._firing("a", operation, row=False, columns=columns)
-            ending = (END, self._table.id, operation)
-            if last and ending not in run.memo:
-                run.memo[ending] = True
-                run.after.append(self._ending(operation, last))
+        if (self._table.id, operation) in begun:
+            return
+        begun.add((self._table.id, operation))
+        routines, event = run.exec.session.routines, self._event(operation)
+        for trigger in self.firing("b", operation, columns, row=False):
+            if await routines.applies(trigger, event):
+                await routines.fire(trigger, event)
 
-    def _ending(self, operation: str, last: Sequence[Trigger]) -> DeferredCheck:
-        async def end(run: Run) -> None:
-            run.after.append(tell)  # behind what the rows bring about
+    async def end(self, operation: str, run: Run, columns: Columns = None) -> None:
+        """Queue the AFTER STATEMENT triggers behind those of the rows, in place of any that still wait."""
+        event = self._event(operation)
+        transition = event.transition = self._transition(operation, run)
+        transition.endings += 1
+        for trigger in self.firing("a", operation, columns, row=False):
+            if await run.exec.session.routines.applies(trigger, event):
+                fire = partial(self._fire_last, trigger, event, transition.endings)
+                run.after.append(Pending(self._table.id, trigger, fire))
 
-        async def tell(run: Run) -> None:
-            changes: _Changes = run.memo.get((self._table.id, operation)) or _Changes()
-            for trigger in last:
-                await self._fire(trigger, Event(operation, self._table, self._schema, rows=changes.rows), run)
+    async def _fire_last(self, trigger: Trigger, event: Event, ending: int, run: Run) -> None:
+        if event.transition is not None and event.transition.endings == ending:
+            await self._fire_after(trigger, event, run)
 
-        return end
+    def _transition(self, operation: str, run: Run) -> Transition:
+        found: Transition | None = run.memo.get((self._table.id, operation))
+        if found is None:
+            found = run.memo[self._table.id, operation] = Transition()
+        return found
+
+    def capture(self, operation: str, run: Run, *, old: Iterable[Row] = (), new: Iterable[Row] = ()) -> None:
+        """Add changed rows to the transition tables that some trigger reads."""
+        if _LETTERS[operation] in self._old_tables:
+            self._transition(operation, run).old.extend(map(self._record, old))
+        if _LETTERS[operation] in self._new_tables:
+            self._transition(operation, run).new.extend(map(self._record, new))
 
     # ---- rows ------------------------------------------------------------------------------------
 
     async def before(
-        self, operation: str, old: Row | None, new: Row | None, run: Run, columns: frozenset[int] | None = None
+        self, operation: str, old: Row | None, new: Row | None, run: Run, columns: Columns, fits: Callable[..., bool]
     ) -> Row | None:
-        """The row that is to be stored (or deleted) instead; None: neither."""
-        return await self._passed("b", operation, old, new, run, columns)
+        """The row that is to be stored (or deleted) instead; None: neither.
+
+        `fits(row, run)` tells whether a row belongs in this partition. Raises: 0A000.
+        """
+        for trigger in self.firing("b", operation, columns):
+            row = await self._passed(trigger, operation, old, new, run)
+            if row is None:
+                return None
+            if operation == INSERT and trigger.parent and row != new and not fits(row, run):
+                raise QueryError(
+                    "moving row to another partition during a BEFORE FOR EACH ROW trigger is not supported",
+                    "0A000",
+                    detail=f'Before executing trigger "{trigger.name}", the row was to be in partition'
+                    f' "{self._schema}.{self._table.name}".',
+                )
+            if new is not None:
+                new = row
+        return old if new is None else new
 
     async def instead(self, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
         """What INSTEAD OF triggers make of a change of a view's row; None: they have done nothing."""
-        return await self._passed("i", operation, old, new, run, None)
-
-    async def _passed(
-        self, timing: str, operation: str, old: Row | None, new: Row | None, run: Run, columns: frozenset[int] | None
-    ) -> Row | None:
-        """The row that has passed from one trigger to the next; None when one of them has kept it."""
-        before = self._record(old)
-        for trigger in self._firing(timing, operation, row=True, columns=columns):
-            event = Event(operation, self._table, self._schema, before, self._record(new))
-            result = await self._fire(trigger, event, run)
-            if result is None:
+        for trigger in self.firing("i", operation):
+            row = await self._passed(trigger, operation, old, new, run)
+            if row is None:
                 return None
             if new is not None:
-                values = list(new)
-                for place, value in zip(self._places, result, strict=True):
-                    values[place] = value
-                new = tuple(values)
+                new = row
         return old if new is None else new
 
-    def after(
-        self, operation: str, changes: Sequence[Changed], run: Run, columns: frozenset[int] | None = None
+    async def _passed(self, trigger: Trigger, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
+        """The row that one trigger passes on to the next; None when it skips the row."""
+        routines, event = run.exec.session.routines, self._event(operation, old, new)
+        if not await routines.applies(trigger, event):
+            return old if new is None else new
+        if self._generated and operation == UPDATE and event.new is not None:
+            fields = [None if place in self._generated else value for place, value in enumerate(event.new)]
+            event.new = Record(fields, self._types, self._names)  # they are computed after the triggers
+        result = await routines.fire(trigger, event)
+        if result is None or new is None:
+            return None if result is None else old
+        values = list(new)
+        for place, value in zip(self._places, result, strict=True):
+            values[place] = value
+        return tuple(values)
+
+    async def after(
+        self, triggers: Sequence[Trigger], operation: str, old: Row | None, new: Row | None, run: Run
     ) -> None:
-        """Rows have been changed: their triggers fire when the statement has made all its changes."""
-        firing = self._firing("a", operation, row=True, columns=columns)
-        if not firing and not self._transitions:
-            return
-        key = (self._table.id, operation)
-        kept: _Changes | None = run.memo.get(key)
-        if kept is None:
-            kept = run.memo[key] = _Changes()
-        if firing and kept.told == len(kept.rows):
+        """A row has been changed: queue those of these triggers whose WHEN holds now."""
+        event = self._event(operation, old, new)
+        for trigger in triggers:
+            if trigger.condition is None or await run.exec.session.routines.applies(trigger, event):
+                if trigger.old_table or trigger.new_table:
+                    event.transition = self._transition(operation, run)
+                run.after.append(Pending(self._table.id, trigger, partial(self._fire_after, trigger, event)))
 
-            async def tell(later: Run) -> None:
-                await self._tell(operation, firing, kept, later)
-
-            run.after.append(tell)
-        kept.rows += ((self._record(change.old), self._record(change.new)) for change in each(changes))
-
-    async def _tell(self, operation: str, firing: Sequence[Trigger], kept: _Changes, run: Run) -> None:
-        deferral = run.exec.deferral
-        untold, kept.told = range(kept.told, len(kept.rows)), len(kept.rows)
-        for number in each(untold):
-            old, new = kept.rows[number]
-            for trigger in firing:
-                event = Event(operation, self._table, self._schema, old, new, kept.rows)
-                if deferral.deferred(trigger):
-                    deferral.defer(trigger, self._later(trigger, event))
-                else:
-                    await self._fire(trigger, event, run)
-
-    def _later(self, trigger: Trigger, event: Event) -> DeferredCheck:
-        async def fire(run: Run) -> None:
-            await self._fire(trigger, event, run)
-
-        return fire
-
-    async def _fire(self, trigger: Trigger, event: Event, run: Run) -> Record | None:
-        result: Record | None = await run.exec.session.routines.fire(trigger, event)
-        return result
+    async def _fire_after(self, trigger: Trigger, event: Event, run: Run) -> None:
+        if run.redefined is not None:
+            current = run.redefined.parts.triggers.get(trigger.oid)
+            if current is None:
+                return
+            trigger = current[1]
+        key = (self._table.id, event.operation)
+        if (trigger.old_table or trigger.new_table) and run.memo.get(key) is event.transition:
+            # The tables are read now, so what foreign keys change from here on is a statement of its own.
+            del run.memo[key]
+            run.memo.get(BEGUN, set()).discard(key)
+        await run.exec.session.routines.fire(trigger, event)

@@ -13,22 +13,21 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.chunks import Pile
 from shardforge.endings import followed_by
-from shardforge.errors import QueryError
-from shardforge.hashtables import distinct, table_for
+from shardforge.hashtables import distinct, key_set, table_for
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.firstlock import FirstLock
 from shardforge.sql.execute.locking import Restart
+from shardforge.sql.execute.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.onerow import DeleteByKey, OneRow, UpdateByKey
-from shardforge.sql.execute.operators import Change
 from shardforge.sql.execute.partitions import target_of
 from shardforge.sql.execute.returning import Returning, result_layout
 from shardforge.sql.execute.row_tests import RowTests, tests_of
 from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
 from shardforge.sql.execute.scans import TableScanOperator
+from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
 from shardforge.sql.execute.target import Changed
-from shardforge.sql.execute.triggers import DELETE, UPDATE, Triggers
 from shardforge.sql.plan import nodes
 from shardforge.turns import breathe, each, parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
@@ -37,17 +36,6 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 ChangePortion: TypeAlias = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
-
-
-def check_untouched(key: bytes, run: Run, done: str) -> None:
-    """Raise 27000 when a function or trigger of the statement has changed the row that is to be changed."""
-    hidden = run.transaction.writes.hidden
-    if hidden and key in hidden:
-        raise QueryError(
-            f"tuple to be {done} was already modified by an operation triggered by the current command",
-            "27000",
-            hint="Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
-        )
 
 
 class LockedSource:
@@ -181,21 +169,21 @@ class LockedSource:
                     continue
                 row = scan.reader.row(lock.key, lock.value)
                 if scan.filter is None or scan.filter([row], run):
+                    self._check_untouched((lock.key,), run)
                     found.append((lock.key, row))
         return found
 
 
-class Update(Change):
+class Update(TableChanging):
     """UPDATE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Update, compiler: Compiler) -> None:
-        super().__init__(node.columns)
         statement = node.statement
         self.target = target_of(node.change)
         writer = self.target.writer
-        assigned = {attnum for attnum, _ in statement.assignments}
-        self._assigned = frozenset(assigned | {attnum for attnum, _ in statement.generated})
-        self._changed = self.target.changed_columns(self._assigned)
+        tests = new_row_tests(node, self.target, compiler)
+        self.updater = Updater(self.target, frozenset(dict(statement.assignments)), tests)
+        super().__init__(node.columns, [self.updater])
         self._source = LockedSource(node.source, statement.key, LockStrength.NO_KEY_UPDATE, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
         self._old = [layout[statement.old[attnum]] for attnum in writer.attnums]
@@ -204,9 +192,10 @@ class Update(Change):
         ]
         self._may_wait = may_wait(tuple(value for _, value in statement.assignments))
         self.acts = self._may_wait and acts(tuple(value for _, value in statement.assignments))
-        self._tests = tests_of(node.tests, writer.layout, compiler, self.target.rules.shown)
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
-        self._in_place = statement.returning is None and self.target.keeps_place(self._assigned)
+        self._in_place = (
+            statement.returning is None and not self.target.fires and self.target.keeps_place(self.updater.assigned)
+        )
         self._returning = (
             None
             if statement.returning is None
@@ -215,59 +204,57 @@ class Update(Change):
             )
         )
 
-        self.one_row = self._by_key()
+        self.one_row = self._by_key() if tests == NO_TESTS else None
         self.first_lock = self._source.first_lock()
 
     def _by_key(self) -> OneRow | None:
         scan, target = self._source.scan, self.target
-        if scan is None or not scan.access.single or self._tests is not None:
+        if scan is None or not scan.access.single:
             return None
-        if self._may_wait or scan.may_wait or not self._in_place or target.triggers is not None:
+        if self._may_wait or scan.may_wait or not self._in_place:
             return None
         return UpdateByKey(scan, LockStrength.NO_KEY_UPDATE, target, self._old, self._assignments)
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
-        if self.target.triggers is not None or self.acts:
-            return await self._change_in_turn(run)
-        if self._in_place:
+        if self.acts:
+            run.transaction.writes.hide()
+        elif self._in_place:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes: list[Changed] = Pile()
-        if len(found) <= BATCH_ROWS:
-            await self._complete(found, changes, run)
-        else:
-            for portion in portions(found):
-                await self._complete(portion, changes, run)
-                await run.changed(len(portion))
-        await self.target.update(changes, self._assigned, run)
-        if self._returning is None:
-            return len(changes), []
-        pairs = zip(each(changes), found, strict=True)
-        combined = Pile(new + source for (_, _, new), (_, source) in pairs if new is not None)
-        return len(changes), await self._returning.rows(combined, run)
+        stored = await (self._in_turn if self.acts or self.updater.in_turn else self._together)(found, run)
+        count = len(stored) - stored.count(None)
+        if self._returning is None or not count:
+            return count, []
+        pairs = zip(each(stored), found, strict=True)
+        return count, await self._returning.rows(Pile(new + row for new, (_, row) in pairs if new is not None), run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that stay where they are: what was written need not be kept to the end."""
-        changes: list[Changed] = []
-        await self._complete(found, changes, run)
-        await self.target.update(changes, self._assigned, run)
+        await self._together(found, run)
         await run.changed(len(found))
 
-    async def _complete(self, found: Sequence[tuple[bytes, Row]], changes: list[Changed], run: Run) -> None:
-        """Add what becomes of the found rows to `changes`."""
-        completed = self.target.rules.completed
-        for key, source in found:
-            breathe()
-            old, values = await self._assign(source, run)
-            changes.append(Changed(key, old, completed(values, run)))
-        if self._tests is not None:
-            await self._tests.check([change.new for change in changes[-len(found) :] if change.new], run)
+    async def _together(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
+        changes: list[Changed] = Pile()
+        for portion in portions(found):
+            if changes:
+                await run.changed(len(portion))
+            changes += [await self._assign(key, source, run) for key, source in portion]
+        return await self.updater.many(changes, run)
 
-    async def _assign(self, source: Row, run: Run) -> tuple[Row, Row]:
-        """(the row as it was, with the assigned values in it)."""
+    async def _in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
+        """Triggers that fire before a row, and functions that act, see what has become of the rows before."""
+        stored: list[Row | None] = Pile()
+        for portion in portions(found):
+            stored += [await self.updater.one(await self._assign(key, source, run), run) for key, source in portion]
+            await run.changed(len(portion))
+        return stored
+
+    async def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
+        """The row as it was, and with the assigned values in it."""
+        breathe()
         old = tuple([source[place] for place in self._old])
         values: list[Any] = list(old)
         for offset, function in self._assignments:
@@ -275,46 +262,17 @@ class Update(Change):
                 values[offset] = await evaluated_once(function, source, run)
             else:
                 values[offset] = function(source, run)
-        return old, tuple(values)
-
-    async def _change_in_turn(self, run: Run) -> tuple[int, list[Row]]:
-        """As `change`. Triggers that fire before a row, and functions that act, see what has become of those before."""
-        triggers, transaction = self.target.triggers, run.transaction
-        if triggers is not None:
-            await triggers.begin(run, (UPDATE, self._assigned))
-        if self.acts:
-            transaction.writes.hide()
-        apart = self.acts or (triggers is not None and triggers.has_before(UPDATE))
-        changes: list[Changed] = Pile()
-        combined: list[Row] = Pile()
-        for portion in portions(await self._source.rows(run)):
-            for key, source in portion:
-                old, values = await self._assign(source, run)
-                new = await self.target.before_update(old, values, run, self._assigned)
-                if new is None:
-                    continue
-                if self._tests is not None:
-                    await self._tests.check([new], run)
-                changes.append(Changed(key, old, new))
-                combined.append(new + source)
-                if apart:
-                    check_untouched(key, run, "updated")
-                    await self.target.update(changes[-1:], self._changed, run, self._assigned)
-            await run.changed(len(portion))
-        if not apart:
-            await self.target.update(changes, self._assigned, run)
-        if self._returning is None or not combined:
-            return len(changes), []
-        return len(changes), await self._returning.rows(combined, run)
+        return Changed(key, old, tuple(values))
 
 
-class Delete(Change):
+class Delete(TableChanging):
     """DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Delete, compiler: Compiler) -> None:
-        super().__init__(node.columns)
         statement = node.statement
         self.target = target_of(node.change)
+        self._deleter = Deleter(self.target)
+        super().__init__(node.columns, [self._deleter])
         self._source = LockedSource(node.source, statement.key, LockStrength.UPDATE, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
@@ -327,17 +285,14 @@ class Delete(Change):
             and not scan.may_wait
             and self._returning is None
             and not self.target.writer.indexes
-            and not self.target.keys.any
-            and self.target.triggers is None
+            and not self.target.is_followed
         ):
             self.one_row = DeleteByKey(scan, LockStrength.UPDATE)
         self.first_lock = self._source.first_lock()
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""
-        if self.target.triggers is not None:
-            return await self._change_with_triggers(self.target.triggers, run)
-        if self._returning is None and not self.target.keys.any:
+        if self._returning is None and not self.target.keys.any and not self.target.fires:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run)
         if not found:
@@ -346,31 +301,17 @@ class Delete(Change):
         for portion in portions(found):
             changes += self._gone(portion)
             await run.changed(len(portion))
-        await self.target.delete(changes, run)
-        if self._returning is None:
-            return len(changes), []
-        return len(changes), await self._returning.rows(Pile(source for _, source in each(found)), run)
+        gone = await self._deleter.many(changes, run)
+        if self._returning is None or not gone:
+            return len(gone), []
+        keys = key_set(change.key for change in gone) if len(gone) < len(found) else None
+        sources = Pile(source for key, source in each(found) if keys is None or key in keys)
+        return len(gone), await self._returning.rows(sources, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that nothing else depends on."""
         await self.target.delete(self._gone(found), run)
         await run.changed(len(found))
-
-    async def _change_with_triggers(self, triggers: Triggers, run: Run) -> tuple[int, list[Row]]:
-        await triggers.begin(run, (DELETE, None))
-        gone: list[Changed] = Pile()
-        sources: list[Row] = Pile()
-        for portion in portions(await self._source.rows(run)):
-            for change, (_, source) in zip(self._gone(portion), portion, strict=True):
-                if await self.target.before_delete([change], run):
-                    check_untouched(change.key, run, "deleted")
-                    gone.append(change)
-                    sources.append(source)
-            await run.changed(len(portion))
-        await self.target.delete(gone, run)
-        if self._returning is None or not gone:
-            return len(gone), []
-        return len(gone), await self._returning.rows(sources, run)
 
     def _gone(self, found: Sequence[tuple[bytes, Row]]) -> list[Changed]:
         places = self._places

@@ -24,7 +24,7 @@ from shardforge.sql.plan.estimate import (
     joined_rows,
     selectivity,
 )
-from shardforge.sql.plan.given import resolution_plan, returning_plan, tests_plan
+from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.index_order import direction_of, readable
 from shardforge.sql.plan.logical import ColumnIds, Relation, column_types, columns_of, free_columns
 from shardforge.sql.plan.materialize import keep_independent_parts
@@ -549,7 +549,7 @@ class Builder:
         change = self.changes.of_statement(bound)
         if isinstance(bound, tree.Insert):
             source = self.with_columns(source, bound.source_columns)
-            return nodes.Insert(
+            insert = nodes.Insert(
                 columns=columns,
                 rows=source.rows,
                 statement=bound,
@@ -557,11 +557,10 @@ class Builder:
                 change=change,
                 returning=returning,
                 given=given,
-                resolution=resolution_plan(self, bound.conflict),
                 tests=tests_plan(self, bound.tests),
-                met=None if bound.conflict is None else tests_plan(self, bound.conflict.met),
-                updated=None if bound.conflict is None else tests_plan(self, bound.conflict.updated),
+                options=tests_plan(self, bound.check_options),
             )
+            return with_conflict(self, insert)
         if isinstance(bound, tree.Update):
             return nodes.Update(
                 columns=columns,
@@ -572,6 +571,7 @@ class Builder:
                 returning=returning,
                 given=given,
                 tests=tests_plan(self, bound.tests),
+                options=tests_plan(self, bound.check_options),
                 met=tests_plan(self, bound.met),
             )
         return nodes.Delete(

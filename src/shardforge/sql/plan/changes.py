@@ -31,6 +31,7 @@ class ChangePlanner:
         self._catalog = catalog
         self._replica = replica
         self._tables: dict[int, TableChange] = {}
+        self._unlinked: list[TableChange] = []
         self._maps: dict[int, PartitionMap] = {}
         self._targets: dict[tuple[ForeignKey, int], Referenced] = {}
 
@@ -49,21 +50,32 @@ class ChangePlanner:
             checks=checks,
             index_expressions=dict(bound.index_expressions),
             index_predicates=dict(bound.index_predicates),
-            check_options=() if isinstance(bound, tree.Delete) else bound.check_options,
             references=self._references(table),
             referencing=[],
             defaults={},
             domains=self._domains(table, bound.row),
             within=self._within(table),
             partitions=self._partitions(table),
-            secured=not isinstance(bound, tree.Delete) and any(test.sqlstate == "42501" for test in bound.tests),
+            secured=not isinstance(bound, tree.Delete) and bool(bound.tests),
         )
         if not isinstance(bound, tree.Insert) or bound.conflict is not None:
-            change.referencing.extend(self._referencing(table))
+            self._unlinked.append(change)
+        self._link()
         return change
 
     def of_table(self, table: Table) -> TableChange:
         """The change that a foreign key's action makes; expressions are bound over attnums."""
+        change = self._of_table(table)
+        self._link()
+        return change
+
+    def _link(self) -> None:
+        """Give each change the keys to its table. That comes last, as tables may refer to each other."""
+        while self._unlinked:
+            change = self._unlinked.pop()
+            change.referencing.extend(self._referencing(change.table))
+
+    def _of_table(self, table: Table) -> TableChange:
         found = self._tables.get(table.id)
         if found is not None:
             return found
@@ -86,7 +98,6 @@ class ChangePlanner:
             index_predicates={
                 index.id: bound(index.predicate) for index in table.indexes if index.predicate is not None
             },
-            check_options=(),
             references=self._references(table),
             referencing=[],
             defaults={
@@ -98,7 +109,7 @@ class ChangePlanner:
             within=self._within(table),
             partitions=self._partitions(table),
         )
-        change.referencing.extend(self._referencing(table))
+        self._unlinked.append(change)
         return change
 
     def _acting(self, table: Table) -> Table:
@@ -158,20 +169,16 @@ class ChangePlanner:
         if table.partitioning is None:
             return None
         parts = partitions_of(self._catalog, table)
-        changes: dict[int, TableChange] = {part.id: self.of_table(part) for part in parts}
+        changes: dict[int, TableChange] = {part.id: self._of_table(part) for part in parts}
         attnums: dict[int, dict[int, int]] = {part.id: attnums_in(table, part) for part in parts}
         return Partitions(self._map(table), self._key(table), changes, attnums)
 
     def _family(self, table: Table) -> Partitions:
-        """A table and its descendants, each with its own rows. Triggers for statements are those of the table alone."""
+        """A table and its descendants, each with its own rows."""
         changes: dict[int, TableChange] = {}
         attnums: dict[int, dict[int, int]] = {}
         for member, columns in members(self._catalog, table):
-            change = self.of_table(member)
-            if member.id == table.id:
-                triggers = tuple(trigger for trigger in change.table.triggers if trigger.row)
-                change = replace(change, table=replace_struct(change.table, triggers=triggers))
-            changes[member.id], attnums[member.id] = change, columns
+            changes[member.id], attnums[member.id] = self._of_table(member), columns
         owner = tree.ColumnRef(ColumnId(OWNER_COLUMN), oids.OID)
         return Partitions(FamilyMap(table.id), (owner,), changes, attnums)
 
@@ -197,26 +204,26 @@ class ChangePlanner:
         return tuple(found)
 
     def _referencing(self, table: Table) -> list[Referencing]:
-        """The keys to a table, and to those that it is a partition of."""
+        """The keys to a table, and to those that it is a partition of, in the order in which they were made."""
         found = []
         whole, names = table, {column.id: column.id for column in table.columns}
         while True:
             for source, key in () if table.foreign_keys_off else self._keys_to(whole):
                 own = replace_struct(key, target=table.id, target_columns=tuple(names[a] for a in key.target_columns))
                 target = self._referenced(key, whole)
-                found.append(Referencing(own, source, _index_on(source, key), self.of_table(source), target))
+                found.append(Referencing(own, self._of_table(source), target))
             above = None if whole.bound is None else self._catalog.table_by_id(whole.bound.parent)
             if above is None:
-                return found
+                return sorted(found, key=lambda referencing: referencing.key.oid)
             names = {attnum: names[own] for attnum, own in attnums_in(above, whole).items() if own in names}
             whole = above
 
     def _keys_to(self, table: Table) -> Iterator[tuple[Table, ForeignKey]]:
-        """(table, its key): those of a partitioned table are its partitions'."""
+        """(table, its key): a key of a partitioned table stands for those that its partitions have from it."""
         for oid in table.referenced_by:
             source = self._catalog.table_by_id(oid)
-            if source is not None and source.partitioning is None:
-                yield from ((source, key) for key in source.foreign_keys if key.target == table.id)
+            if source is not None:
+                yield from ((source, key) for key in source.foreign_keys if key.target == table.id and not key.parent)
 
 
 def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Referenced:
@@ -243,15 +250,3 @@ def _unique_index(target: Table, key: ForeignKey) -> Index:
         if index.unique and index.predicate is None and {part.column_id for part in index.columns} == wanted
     ]
     return min(found, key=lambda index: (any(part.collation for part in index.columns), index.state != "public"))
-
-
-def _index_on(source: Table, key: ForeignKey) -> Index | None:
-    """An index whose first columns are the key's, in any order."""
-    wanted = set(key.columns)
-    shard = set(source.sharding.shard_key)
-    for index in source.indexes:
-        leading = {part.column_id for part in index.columns[: len(wanted)]}
-        usable = index.state == "public" and index.predicate is None and not index.inverted
-        if usable and leading == wanted and shard <= wanted:
-            return index
-    return None

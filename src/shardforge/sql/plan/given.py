@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import logical, nodes
-from shardforge.sql.plan.logical import Relation, columns_of, defined
+from shardforge.sql.plan.logical import columns_of, defined
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.subqueries import extract_from
 
@@ -16,32 +17,36 @@ if TYPE_CHECKING:
     from shardforge.sql.plan.build import Builder
 
 
+def values_plan(builder: Builder, expressions: tuple[tree.Expression, ...]) -> nodes.RowValues:
+    """Expressions over a row at hand, with a plan if they have subqueries."""
+    if not walk.has(expressions, tree.Subquery):
+        return nodes.RowValues(expressions)
+    given = tuple(sorted(walk.references(expressions) - defined(expressions)))
+    values, below = extract_from(expressions, logical.Given(given), builder.ids)
+    outputs = tuple((builder.ids.take(), value) for value in values)
+    plan = builder.with_columns(builder.root(tree.Project(below, outputs)), tuple(column for column, _ in outputs))
+    return nodes.RowValues(expressions, given, plan)
+
+
 def tests_plan(builder: Builder, tests: Sequence[tree.RowTest]) -> nodes.RowTests | None:
-    """What row security asks of written rows, with a plan if it has subqueries."""
+    """What policies or check options ask of rows, if they ask anything."""
     if not tests:
         return None
-    conditions = tuple(test.condition for test in tests)
-    if not walk.has(conditions, tree.Subquery):
-        return nodes.RowTests(tuple(tests))
-    given = tuple(sorted(walk.references(conditions) - defined(conditions)))
-    values, below = extract_from(conditions, logical.Given(given), builder.ids)
-    outputs = tuple((builder.ids.take(), value) for value in values)
-    plan = builder.with_columns(builder.root(tree.Project(below, outputs)), tuple(column for column, _ in outputs))
-    return nodes.RowTests(tuple(tests), given, plan)
+    return nodes.RowTests(tuple(tests), values_plan(builder, tuple(test.condition for test in tests)))
 
 
-def resolution_plan(builder: Builder, clause: tree.ConflictClause | None) -> nodes.Resolution | None:
-    """A plan for ON CONFLICT DO UPDATE that has subqueries."""
-    if clause is None or not walk.has((clause.where, clause.assignments), tree.Subquery):
-        return None
-    given = (*clause.existing.values(), *clause.excluded.values())
-    rows: Relation = logical.Given(given)
-    if clause.where is not None:
-        rows = tree.Filter(rows, clause.where)
-    values, below = extract_from(tuple(value for _, value in clause.assignments or ()), rows, builder.ids)
-    outputs = tuple((builder.ids.take(), value) for value in values)
-    plan = builder.with_columns(builder.root(tree.Project(below, outputs)), tuple(column for column, _ in outputs))
-    return nodes.Resolution(given, plan)
+def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
+    """An INSERT with the plans of its ON CONFLICT DO UPDATE."""
+    clause = insert.statement.conflict
+    if clause is None or clause.assignments is None:
+        return insert
+    return replace(
+        insert,
+        where=None if clause.where is None else values_plan(builder, (clause.where,)),
+        assigned=values_plan(builder, tuple(value for _, value in clause.assignments)),
+        met=tests_plan(builder, clause.met),
+        updated=tests_plan(builder, clause.updated),
+    )
 
 
 def returning_plan(

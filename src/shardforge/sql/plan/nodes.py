@@ -375,14 +375,13 @@ class ReferencedParts:
 
 @dataclass(frozen=True, slots=True)
 class Referencing:
-    """A foreign key of another table to a changed one, and the index that finds its rows (None: read them all).
+    """A foreign key of another table to a changed one.
 
-    `change` is how that table is changed by the key's actions. A key to a partitioned table is one to each partition.
+    `change` is how that table is changed by the key's actions, with its partitions. A key to a partitioned table is one
+    to each partition.
     """
 
     key: ForeignKey
-    source: Table
-    index: Index | None
     change: TableChange
     referenced: Referenced
     """What the key refers to: the whole table of a partition."""
@@ -423,8 +422,6 @@ class TableChange:
     checks: tuple[tuple[str, Expression], ...]
     index_expressions: dict[int, tuple[Expression | None, ...]]
     index_predicates: dict[int, Expression]
-    check_options: tuple[tuple[str, Expression], ...]
-    """(view, condition) of each WITH CHECK OPTION."""
     references: tuple[Referenced, ...]
     referencing: list[Referencing]
     """Filled after all tables of a cycle are known."""
@@ -439,21 +436,20 @@ class TableChange:
 
 
 @dataclass(frozen=True, slots=True)
-class RowTests:
-    """What row security asks of rows that are written. `plan` computes conditions with subqueries, over GivenRows."""
+class RowValues:
+    """Expressions over rows that a change has at hand. With subqueries, `plan` computes them over GivenRows."""
 
-    tests: tuple[tree.RowTest, ...]
+    expressions: tuple[Expression, ...]
     given: tuple[ColumnId, ...] = ()
     plan: Node | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Resolution:
-    """ON CONFLICT DO UPDATE with subqueries: a plan over GivenRows, the existing row beside the proposed one, that
-    yields the assigned values, or no row where WHERE does not hold."""
+class RowTests:
+    """What policies or check options ask of rows, and the values of their conditions."""
 
-    given: tuple[ColumnId, ...]
-    plan: Node
+    tests: tuple[tree.RowTest, ...]
+    values: RowValues
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -465,8 +461,11 @@ class Insert(Node):
     change: TableChange
     returning: Node | None
     given: tuple[ColumnId, ...] = ()
-    resolution: Resolution | None = None
+    where: RowValues | None = None
+    assigned: RowValues | None = None
+    """The condition and the values of ON CONFLICT DO UPDATE, over the existing row beside the proposed one."""
     tests: RowTests | None = None
+    options: RowTests | None = None
     met: RowTests | None = None
     """Of the row that ON CONFLICT DO UPDATE has met."""
     updated: RowTests | None = None
@@ -483,6 +482,7 @@ class Update(Node):
     returning: Node | None
     given: tuple[ColumnId, ...] = ()
     tests: RowTests | None = None
+    options: RowTests | None = None
     met: RowTests | None = None
     """Of the rows as they were, for MERGE."""
 
@@ -511,6 +511,7 @@ class Merge(Node):
     changes: tuple[Modification, ...]
     key: ColumnId
     which: ColumnId
+    places: tuple[int, ...]
     changing: tuple[int, ...]
 
 

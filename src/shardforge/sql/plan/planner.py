@@ -58,5 +58,6 @@ def _merge(bound: tree.Merge, builder: Builder) -> nodes.Merge:
         changes=tuple(map(builder.statement, bound.changes)),
         key=bound.key,
         which=bound.which,
+        places=bound.places,
         changing=bound.changing,
     )

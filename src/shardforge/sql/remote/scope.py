@@ -83,7 +83,7 @@ def _parts(plan: Any) -> Iterator[Any]:
         if isinstance(part, nodes.TableChange):
             yield part
             evaluated = (part.defaults, part.index_predicates, part.index_expressions)
-            yield from walk.nodes((part.generated, part.checks, part.check_options, part.domains))
+            yield from walk.nodes((part.generated, part.checks, part.domains))
             yield from walk.nodes([tuple(expressions.values()) for expressions in evaluated])
         elif isinstance(part, tuple | list):
             left += part

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -32,7 +33,7 @@ from shardforge.sql.routines.aggregates import fold
 from shardforge.sql.routines.assignment import in_domain, put, record_of
 from shardforge.sql.routines.compilation import Types, compiled, read
 from shardforge.sql.routines.conversion import Given, as_row, converted
-from shardforge.sql.routines.fragments import Rows, meaning_of, rows_of
+from shardforge.sql.routines.fragments import Rows, meaning_of, rows_of, truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.provided import PROVIDED
@@ -40,7 +41,7 @@ from shardforge.sql.routines.python import PYTHON, Interpreter, as_result
 from shardforge.sql.routines.raising import where
 from shardforge.sql.routines.statements import Returned, block, output_row
 from shardforge.sql.routines.syntax import Fragment, Target
-from shardforge.sql.routines.triggers import applies, begin, result_of, trigger_body
+from shardforge.sql.routines.triggers import begin, result_of, trigger_body
 from shardforge.sql.routines.variables import Names
 from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
@@ -267,30 +268,52 @@ class Routines:
 
     # ---- triggers --------------------------------------------------------------------------------
 
+    async def applies(self, trigger: Trigger, event: Event) -> bool:
+        """Whether a trigger's WHEN holds."""
+        if trigger.condition is None:
+            return True
+        frame = self._trigger_frame(trigger, event)
+        assert frame.body.condition is not None, "it is compiled with the function"
+        return await truth_of(frame, frame.body.condition)
+
     async def fire(self, trigger: Trigger, event: Event) -> Any:
         """Run a trigger's function: the row that goes on, None for none."""
-        own, table = function_for(trigger), event.table
-        routine = own or self._routine(trigger.routine)
         transaction = self._host.transaction()
         kept = transaction.enter_body(keep=False)
         self.trigger_depth += 1
         try:
-            names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
-            key = (routine.id, table.id, names, self._host.where())
-            body = self._bodies.get(key)
-            if body is None:
-                body = trigger_body(routine, self.environment(), trigger, table)
-                self._bodies.put(key, body)
-            frame = Frame(body, self._host, self._host.context().eval, ())
-            begin(frame, trigger, event)
-            if not await applies(frame):
-                return event.new or event.old
-            run = partial(self.run, frame)
+            frame = self._trigger_frame(trigger, event)
+            routine, run = frame.body.routine, partial(self.run, frame)
+            assert routine is not None, "a trigger calls a function"
             value = await (self._as_declared(routine, run) if _differs(routine) else run())
             return result_of(frame, trigger, event, value)
         finally:
             self.trigger_depth -= 1
             transaction.leave_body(kept)
+
+    def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
+        own, table = function_for(trigger), event.table
+        routine = own or self._routine(trigger.routine)
+        names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
+        key = (routine.id, table.id, names, self._host.where())
+        body = self._bodies.get(key)
+        if body is None:
+            body = trigger_body(routine, self.environment(), trigger, table)
+            self._bodies.put(key, body)
+        frame = Frame(body, self._host, self._host.context().eval, ())
+        begin(frame, trigger, event)
+        return frame
+
+    @contextmanager
+    def in_key_action(self, owner: int) -> Iterator[None]:
+        """A foreign key's action counts as a trigger, and runs as the owner of the table that it changes."""
+        self.trigger_depth += 1
+        try:
+            with self._host.settings.acting_as(self._host.catalog.role_by_id(owner)):
+                yield
+        finally:
+            self.trigger_depth -= 1
+            self._host.context()  # names are looked up as before
 
     # ---- procedures ------------------------------------------------------------------------------
 

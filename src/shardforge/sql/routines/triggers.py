@@ -14,7 +14,6 @@ from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
 from shardforge.sql.execute.triggers import Event
 from shardforge.sql.routines.compilation import Types, read, signature_text
 from shardforge.sql.routines.conversion import as_row
-from shardforge.sql.routines.fragments import truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable
@@ -75,14 +74,9 @@ def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
         event.schema,
         len(arguments),
         Array(arguments, (len(arguments),), (0,)) if arguments else Array(()),
-        frozen(old for old, _ in event.rows) if trigger.old_table else None,
-        frozen(new for _, new in event.rows) if trigger.new_table else None,
+        frozen(event.transition.old) if trigger.old_table and event.transition else None,
+        frozen(event.transition.new) if trigger.new_table and event.transition else None,
     ]
-
-
-async def applies(frame: Frame) -> bool:
-    """Whether the trigger's WHEN holds."""
-    return frame.body.condition is None or await truth_of(frame, frame.body.condition)
 
 
 def result_of(frame: Frame, trigger: Trigger, event: Event, value: Any) -> Record | None:

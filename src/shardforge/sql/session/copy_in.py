@@ -125,7 +125,7 @@ class CopyIn:
         await self._take(self._stream.finish())
         await self._flush()
         if self._whole is not None:
-            await self._whole.finish()
+            await self._executable.finish_rows(self._whole)
         return f"COPY {self._count}"
 
     # ---------------------------------------------------------------- reading

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table
+from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.outcome import Outcome
 
@@ -27,15 +27,14 @@ async def run(session: Session, node: Node, prepared: Prepared, params: Sequence
     deferred = bool(node.get("deferred"))
     context = session.context()
     if "constraints" not in node:
-        chosen = None
         context.deferral.set_all(deferred=deferred)
     else:
-        chosen = set()
+        chosen: set[int] = set()
         for item in node["constraints"]:
             chosen |= _deferrable(session, item["RangeVar"], deferred=deferred)
         context.deferral.set_some(chosen, deferred=deferred)
     if not deferred:
-        await context.check_deferred_now(chosen)
+        await context.check_deferred_now()
     return Outcome("SET CONSTRAINTS")
 
 
@@ -66,7 +65,7 @@ def _deferrable(session: Session, name: Node, *, deferred: bool) -> set[int]:
     raise QueryError(f'constraint "{wanted}" does not exist', "42704")
 
 
-def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index]) -> set[int]:
+def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index | Trigger]) -> set[int]:
     """Oids of these constraints and of those that partitions have because of them."""
     found: set[int] = set()
     while keys:
@@ -76,9 +75,11 @@ def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index]) ->
         keys = [
             *(key for table in parts for key in table.foreign_keys if key.parent in above),
             *(index for table in parts for index in table.indexes if index.parent in above),
+            *(trigger for table in parts for trigger in table.triggers if trigger.parent in above),
         ]
     return found
 
 
-def _constraints(table: Table) -> list[ForeignKey | Check | Index]:
-    return [*table.foreign_keys, *table.checks, *(i for i in table.indexes if i.constraint)]
+def _constraints(table: Table) -> list[ForeignKey | Check | Index | Trigger]:
+    keys = [index for index in table.indexes if index.constraint]
+    return [*table.foreign_keys, *table.checks, *keys, *(trigger for trigger in table.triggers if trigger.constraint)]

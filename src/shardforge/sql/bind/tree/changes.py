@@ -13,7 +13,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 
 @dataclass(frozen=True, slots=True)
 class RowTest:
-    """What is asked of a row that is written, by row security or by a view's check option with a subquery.
+    """What is asked of a row that is written, by row security or by a view's check option.
 
     The condition must be true, or the statement fails.
     """
@@ -68,8 +68,8 @@ class Insert:
     conflict: ConflictClause | None = None
     returning: tuple[OutputColumn, ...] | None = None
     returning_expressions: tuple[Expression, ...] = ()
-    check_options: tuple[tuple[str, Expression], ...] = ()
-    """(view, condition) of each WITH CHECK OPTION. Over `row`."""
+    check_options: tuple[RowTest, ...] = ()
+    """WITH CHECK OPTION of the views that it writes through, over `row`."""
     condition: Expression | None = None
     """COPY's WHERE: rows for which it does not hold are left out. Over `row`."""
     tests: tuple[RowTest, ...] = ()
@@ -94,8 +94,8 @@ class Update:
     index_predicates: Mapping[int, Expression] = field(default_factory=dict)
     returning: tuple[OutputColumn, ...] | None = None
     returning_expressions: tuple[Expression, ...] = ()
-    check_options: tuple[tuple[str, Expression], ...] = ()
-    """(view, condition) of each WITH CHECK OPTION. Over `row`."""
+    check_options: tuple[RowTest, ...] = ()
+    """WITH CHECK OPTION of the views that it writes through, over `row`."""
     tests: tuple[RowTest, ...] = ()
     """Of each changed row, over `row`."""
     met: tuple[RowTest, ...] = ()
@@ -129,6 +129,8 @@ class Merge:
     changes: tuple[Insert | Update | Delete, ...]
     key: ColumnId
     which: ColumnId
+    places: tuple[int, ...]
+    """The place of each change's clause."""
     changing: tuple[int, ...]
     """The places of the clauses that update or delete."""
     returning: None = None

@@ -1,0 +1,53 @@
+"""Checks of a constraint that wait for the end of a statement, gathered so that many rows are checked at once."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from dataclasses import dataclass
+from typing import Any
+
+from shardforge.hashtables import roomy
+from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.deferral import Deferrable, Pending
+from shardforge.turns import each
+
+Check = Callable[[Mapping[Any, Any], Run], Awaitable[None]]
+
+
+@dataclass(slots=True, eq=False)
+class _Gathered:
+    """The items of one pending check, and the queue in which it waits."""
+
+    check: Check
+    items: MutableMapping[Any, Any]
+    queue: list[Pending]
+
+    async def __call__(self, run: Run) -> None:
+        await self.check(self.items, run)
+
+
+class DueChecks:
+    """Queues the checks of one constraint of a table."""
+
+    def __init__(
+        self, table: int, constraint: Deferrable, check: Check, merge: Callable[[Any, Any], Any] = lambda _, new: new
+    ) -> None:
+        """`merge` makes one value of two that an item has."""
+        self._merge = merge
+        self._table = table
+        self._constraint = constraint
+        self._check = check
+
+    def add(self, items: MutableMapping[Any, Any], run: Run, *, alone: bool = False) -> None:
+        """Check these items later, with those that already wait. `alone`: at their own place in the queue."""
+        if not items:
+            return
+        waiting: _Gathered | None = run.memo.get(self)
+        if not alone and waiting is not None and waiting.queue is run.after:
+            known = waiting.items
+            for item, value in each(items.items()):
+                known[item] = self._merge(known[item], value) if item in known else value
+            waiting.items = roomy(known)
+            return
+        made = run.memo[self] = _Gathered(self._check, items, run.after)
+        run.after.append(Pending(self._table, self._constraint, made))

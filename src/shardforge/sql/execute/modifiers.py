@@ -1,0 +1,258 @@
+"""The steps that a changed row goes through, in PostgreSQL's order. Statements and foreign keys share them.
+
+    BEFORE triggers -> generated columns -> policies -> constraints -> the write and its unique keys
+    -> AFTER triggers are queued -> transition tables -> check options of views
+
+Many rows take each step together, unless triggers fire before each row: those see what became of the rows before.
+Rows are in the layout of the table that is named. Its statement triggers fire, and the row triggers of its partitions.
+Source: PostgreSQL 15, src/backend/executor/nodeModifyTable.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from shardforge.chunks import Pile
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.partitions import PartitionedTarget
+from shardforge.sql.execute.row_tests import RowTests
+from shardforge.sql.execute.target import Changed, Target
+from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, Columns
+from shardforge.turns import each
+
+
+class Tests(NamedTuple):
+    """What a statement asks of new rows, beside the table's constraints."""
+
+    policies: RowTests | None = None
+    options: RowTests | None = None
+    """WITH CHECK OPTION of the views that the statement writes through."""
+
+
+NO_TESTS = Tests()
+
+
+def check_untouched(key: bytes, run: Run, done: str) -> None:
+    """Raise 27000 when a function or trigger of the statement has changed the row that is to be changed."""
+    hidden = run.transaction.writes.hidden
+    if hidden and key in hidden:
+        raise QueryError(
+            f"tuple to be {done} was already modified by an operation triggered by the current command",
+            "27000",
+            hint="Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
+        )
+
+
+class Modifier:
+    """One operation of a statement on a table."""
+
+    def __init__(self, target: Target, operation: str, tests: Tests = NO_TESTS) -> None:
+        self.target = target
+        self.operation = operation
+        self.in_turn = target.has_before(operation)
+        """Whether triggers fire before each row, so that rows are changed one after the other."""
+        self._policies, self._options = tests
+        self._columns: Columns = None
+
+    async def begin(self, run: Run) -> None:
+        """Fire the BEFORE STATEMENT triggers."""
+        if self.target.triggers is not None:
+            await self.target.triggers.begin(self.operation, run, self._columns)
+
+    async def end(self, run: Run) -> None:
+        """Queue the AFTER STATEMENT triggers."""
+        if self.target.triggers is not None:
+            await self.target.triggers.end(self.operation, run, self._columns)
+
+    async def completed(self, rows: Sequence[Row], run: Run) -> list[Row]:
+        """The rows with their generated columns. Raises: 42501, 23502, 23514; `run.failed` is then a row's offset."""
+        rules = self.target.rules
+        made: list[Row] = []
+        step = rules.completed if self._policies is None else rules.computed
+        try:
+            for row in rows:
+                made.append(step(row, run))  # noqa: PERF401 - how many there are says which one failed
+        except DatabaseError:
+            run.failed = len(made)
+            raise
+        if self._policies is not None:
+            await self._policies.check(made, run)
+            for offset, row in enumerate(made):
+                run.failed = offset
+                rules.check(row, run)
+            run.failed = None
+        return made
+
+    async def before_insert(self, row: Row, run: Run) -> Row | None:
+        """A new row as BEFORE INSERT triggers leave it; None when they skip it. Raises: 23514."""
+        target = self.target
+        if not isinstance(target, PartitionedTarget):
+            return await target.before(INSERT, None, row, run)
+        partition = target.of_new_row(row, run)
+        rules = partition.target.rules
+        fired = await partition.target.before(INSERT, None, partition.down(row), run)
+        if fired is not None and not rules.fits(fired, run):
+            # The partition was chosen before the trigger, so the row fails there: a policy speaks first.
+            fired = rules.computed(fired, run)
+            if self._policies is not None:
+                await self._policies.check([partition.up(fired)], run)
+            rules.check(fired, run)
+        return None if fired is None else partition.up(fired)
+
+
+class Inserter(Modifier):
+    """Inserts rows."""
+
+    def __init__(self, target: Target, tests: Tests = NO_TESTS) -> None:
+        super().__init__(target, INSERT, tests)
+
+    async def proposed(self, rows: Sequence[Row], run: Run) -> list[Row]:
+        """The completed rows; none when a trigger skips the row. Where `in_turn`, one row comes at a time."""
+        if self.in_turn and rows:
+            [row] = rows
+            fired = await self.before_insert(row, run)
+            rows = [] if fired is None else [fired]
+        return await self.completed(rows, run)
+
+    async def store(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> list[bytes]:
+        """Store proposed rows, and give their keys. Raises: 23505, 44000; `run.failed` is then a row's offset."""
+        try:
+            keys = await self.target.insert(rows, run, numbered=numbered)
+        except DatabaseError:
+            if self._options is not None and run.failed:
+                await self._options.check(rows[: run.failed], run)  # an earlier row fails first
+            raise
+        if self.target.triggers is not None:
+            self.target.triggers.capture(INSERT, run, new=rows)
+        if self._options is not None:
+            await self._options.check(rows, run)
+        return keys
+
+
+class Updater(Modifier):
+    """Replaces locked rows. The new row of a change has the assigned values, and nothing is computed yet."""
+
+    def __init__(self, target: Target, assigned: frozenset[int], tests: Tests = NO_TESTS) -> None:
+        super().__init__(target, UPDATE, tests)
+        self.assigned: frozenset[int] = frozenset()
+        self.assign(assigned)
+        self.may_move = True
+        """Whether a row may go to another partition; not in ON CONFLICT."""
+        self.captures_moves = True
+        """Whether a row that does so is in the transition tables of UPDATE. MERGE deletes and inserts it."""
+
+    def assign(self, columns: frozenset[int]) -> None:
+        """The statement sets these columns too."""
+        self.assigned |= columns
+        self._columns = self.target.affected(self.assigned).named
+
+    async def many(self, changes: Sequence[Changed], run: Run) -> list[Row | None]:
+        """The row that each change has stored; None where a trigger has skipped it."""
+        target = self.target
+        stored: list[Row | None] = Pile()
+        if self.in_turn or (isinstance(target, PartitionedTarget) and target.moves_in_turn(changes, run)):
+            for portion in portions(changes):
+                stored += [await self.one(change, run) for change in portion]
+                await run.changed(len(portion))
+            return stored
+        done: list[Changed] = Pile()
+        for portion in portions(changes):
+            if done:
+                await run.changed(len(portion))
+            rows = await self._replacements(portion, run)
+            done += [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
+            stored += rows
+        await self._write(done, run)
+        return stored
+
+    async def one(self, change: Changed, run: Run) -> Row | None:
+        """As `many`, of one row that triggers and functions may have seen or changed. Raises: 27000."""
+        target = self.target
+        if self.in_turn:
+            check_untouched(change.key, run, "updated")
+            fired = await target.before(UPDATE, change.old, change.new, run, self.assigned)
+            if fired is None:
+                return None
+            change = change._replace(new=fired)
+        check_untouched(change.key, run, "updated")
+        if target.leaves_partition(change, run):
+            if not self.may_move:
+                raise QueryError(
+                    "invalid ON UPDATE specification",
+                    "0A000",
+                    detail="The result tuple would appear in a different partition than the original tuple.",
+                )
+            if isinstance(target, PartitionedTarget):
+                return await self._move(target, change, run)
+        [row] = await self._replacements([change], run)
+        await self._write([change._replace(new=row)], run)
+        return row
+
+    async def _replacements(self, changes: Sequence[Changed], run: Run) -> list[Row]:
+        rows = [change.new or () for change in changes]
+        if self.target.change.within:
+            for row in rows:  # for an UPDATE, the bounds of the named partition come before all other rules
+                self.target.rules.check_bounds(row, run)
+        return await self.completed(rows, run)
+
+    async def _write(self, changes: Sequence[Changed], run: Run) -> None:
+        await self.target.update(changes, self.assigned, run)
+        if self.target.triggers is not None:
+            old, new = (c.old or () for c in each(changes)), (c.new or () for c in each(changes))
+            self.target.triggers.capture(UPDATE, run, old=old, new=new)
+        if self._options is not None:
+            await self._options.check(Pile(change.new or () for change in each(changes)), run)
+
+    async def _move(self, target: PartitionedTarget, change: Changed, run: Run) -> Row | None:
+        """Delete a row from its partition and insert it into another, with the row triggers of both."""
+        old, triggers = change.old or (), target.triggers
+        source = target.of_row(old, run)
+        before = source.down(old)
+        new = source.up(source.target.rules.computed(source.down(change.new or ()), run))
+        if await source.target.before(DELETE, before, None, run) is None:
+            return None
+        check_untouched(change.key, run, "deleted")
+        await source.target.move_out(Changed(change.key, before, None), run)
+        if triggers is not None:
+            triggers.capture(UPDATE if self.captures_moves else DELETE, run, old=[old])
+        row = await self.before_insert(new, run)
+        if row is not None:
+            [row] = await self.completed([row], run)
+            await target.insert([row], run)
+            if triggers is not None:
+                triggers.capture(UPDATE if self.captures_moves else INSERT, run, new=[row])
+        moved = Changed(change.key, before, None if row is None else source.down(row))
+        source.target.keys.moved(moved, source.between, run)
+        if row is not None and self._options is not None:
+            await self._options.check([row], run)
+        return row
+
+
+class Deleter(Modifier):
+    """Removes locked rows."""
+
+    def __init__(self, target: Target) -> None:
+        super().__init__(target, DELETE)
+
+    async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
+        """The changes that were made: those that no trigger has skipped. Raises: 27000."""
+        if not self.in_turn:
+            await self._write(changes, run)
+            return changes
+        gone: list[Changed] = Pile()
+        for portion in portions(changes):
+            for change in portion:
+                check_untouched(change.key, run, "updated")  # PostgreSQL's word before a trigger has fired
+                if await self.target.before(DELETE, change.old, None, run) is not None:
+                    check_untouched(change.key, run, "deleted")
+                    await self._write([change], run)
+                    gone.append(change)
+            await run.changed(len(portion))
+        return gone
+
+    async def _write(self, changes: Sequence[Changed], run: Run) -> None:
+        await self.target.delete(changes, run)
+        if self.target.triggers is not None:
+            self.target.triggers.capture(DELETE, run, old=(change.old or () for change in each(changes)))

@@ -1,0 +1,122 @@
+"""Finding the rows of one stored table that refer to some keys, by an index on the referring columns or by reading all.
+
+The rows are looked for in a view taken after the keys were locked, so that none that committed meanwhile is missed.
+Under REPEATABLE READ the newest state is searched too, and a row that the snapshot does not show is a serialization
+failure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from contextlib import aclosing
+from typing import Any
+
+from shardforge.chunks import Pile
+from shardforge.hashtables import distinct, key_set
+from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.key_types import KeyTypes, Values
+from shardforge.sql.execute.rowwriter import RowWriter, picker, with_text_keys
+from shardforge.sql.execute.scans import successive_spans
+from shardforge.turns import each
+from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+
+
+class ReferringRows:
+    """The rows of the table of `writer` that refer to `target` by a foreign key."""
+
+    def __init__(self, writer: RowWriter, key: ForeignKey, target: Table) -> None:
+        self._writer = writer
+        self._key = key
+        self._pick = picker([writer.position[attnum] for attnum in key.columns])
+        self._types = KeyTypes(writer.table, key, target)
+        index = _index_on(writer.table, key)
+        self._index = index if index is not None and self._types.searches(index) else None
+        self.reads_all = self._index is None
+
+    async def locked(self, keys: Sequence[Values], run: Run, strength: LockStrength) -> list[tuple[Any, bytes, Row]]:
+        """(identity of the key, row key, row) of every row that refers to one of the keys, locked."""
+        wanted = key_set(map(self._types.identity, keys))
+        transaction = run.transaction
+        while True:
+            candidates = await self._candidates(keys, wanted, run)
+            if transaction.isolation is not Isolation.READ_COMMITTED:
+                candidates += each(await self._newest(keys, wanted, run))
+                candidates = distinct(candidates)
+            held = await transaction.lock(candidates, strength, WaitPolicy.BLOCK)
+            if not any(lock.changed for lock in each(held)):
+                break
+            transaction.begin_statement()
+        found: list[tuple[Any, bytes, Row]] = Pile()
+        for lock in each(held):
+            if lock.value is None:
+                continue
+            row = self._writer.decode(lock.value)
+            identity = self._referred(row)
+            if identity in wanted:
+                found.append((identity, lock.key, row))
+        return found
+
+    def _referred(self, row: Row) -> Values:
+        """The identity of the key that a referring row has."""
+        return self._types.identity(self._types.to_target(self._pick(row)))
+
+    async def _newest(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
+        """Referring rows in the newest state, whatever the transaction's snapshot shows."""
+        reader = run.exec.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+        own = run.transaction
+        try:
+            run.transaction = reader
+            return await self._candidates(keys, wanted, run)
+        finally:
+            run.transaction = own
+            await reader.rollback()
+
+    async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
+        """The row keys of the rows that refer to one of the keys."""
+        if self._index is not None:
+            return await self._by_index(self._index, keys, run)
+        writer = self._writer
+        found: list[bytes] = Pile()
+        owns = writer.primary.owner()
+        async with aclosing(successive_spans(run, writer.primary.whole(), reverse=False, goal=None)) as chunks:
+            async for chunk in chunks:
+                for key, value in each(chunk):
+                    if (owns is None or owns(key)) and self._referred(writer.decode(value)) in wanted:
+                        found.append(key)
+        return found
+
+    async def _by_index(self, index: Index, keys: Sequence[Values], run: Run) -> list[bytes]:
+        space = IndexSpace(self._writer.table, index)
+        order = {attnum: place for place, attnum in enumerate(self._key.columns)}
+        columns = index.columns[: len(self._key.columns)]
+        leading = [order[part.column_id] for part in columns]
+        kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
+        is_loose = any(kept)
+        found: list[bytes] = Pile()
+        for item in each(keys):
+            sought = self._types.sought(item)
+            if sought is None:
+                continue
+            values = [sought[place] for place in leading]
+            if is_loose:
+                values = with_text_keys(values, kept, types)
+            shard = [sought[order[attnum]] for attnum in space.shard_key] or None
+            spans = space.spans(values, shard=shard)
+            async with aclosing(successive_spans(run, spans, reverse=False, goal=None)) as chunks:
+                async for chunk in chunks:
+                    found += [key if index.primary else value for key, value in chunk]
+        return found
+
+
+def _index_on(source: Table, key: ForeignKey) -> Index | None:
+    """An index whose first columns are the key's, in any order."""
+    wanted = set(key.columns)
+    shard = set(source.sharding.shard_key)
+    for index in source.indexes:
+        leading = {part.column_id for part in index.columns[: len(wanted)]}
+        usable = index.state == "public" and index.predicate is None and not index.inverted
+        if usable and leading == wanted and shard <= wanted:
+            return index
+    return None

@@ -1,0 +1,56 @@
+"""What the operators of INSERT, UPDATE and DELETE share: the statement's triggers around the changes of its rows."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.modifiers import Modifier, Tests
+from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.row_tests import tests_of
+from shardforge.sql.execute.target import Target
+from shardforge.sql.plan import nodes
+
+if TYPE_CHECKING:
+    from shardforge.sql.execute.compiler import Compiler
+
+
+class TableChanging(Change):
+    """A change of a table by one or more operations, in the order in which their BEFORE STATEMENT triggers fire."""
+
+    def __init__(self, columns: tuple[ColumnId, ...], modifiers: Sequence[Modifier]) -> None:
+        super().__init__(columns)
+        self.modifiers = modifiers
+        self._announced = [modifier for modifier in modifiers if modifier.target.triggers is not None]
+
+    async def change(self, run: Run) -> tuple[int, list[Row]]:
+        """(how many rows were changed, the RETURNING rows)."""
+        if not self._announced:
+            return await self.change_rows(run)
+        await self.begin(run)
+        changed = await self.change_rows(run)
+        await self.end(run)
+        return changed
+
+    @abstractmethod
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+        """As `change`, without the statement's triggers."""
+
+    async def begin(self, run: Run) -> None:
+        """Fire the BEFORE STATEMENT triggers."""
+        for modifier in self._announced:
+            await modifier.begin(run)
+
+    async def end(self, run: Run) -> None:
+        """Queue the AFTER STATEMENT triggers, in the opposite order."""
+        for modifier in reversed(self._announced):
+            await modifier.end(run)
+
+
+def new_row_tests(node: nodes.Insert | nodes.Update, target: Target, compiler: Compiler) -> Tests:
+    """The policies and check options that the rows of a statement must pass."""
+    layout, shown = target.writer.layout, target.rules.shown
+    return Tests(tests_of(node.tests, layout, compiler, shown), tests_of(node.options, layout, compiler, shown))
