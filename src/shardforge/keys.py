@@ -31,9 +31,10 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from shardforge import copies
-from shardforge.copies import PIECE, STRETCH, changed
+from shardforge.copies import PIECE
 from shardforge.errors import unsupported
 from shardforge.json_texts import lexemes_text, pairs_text
+from shardforge.letters import folded
 from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.turns import ROWS, breathe, parts
 
@@ -113,18 +114,6 @@ def _text(value: str) -> bytes:
     if len(value) > PIECE:
         return _bytes(copies.encoded(value))
     return value.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x00"
-
-
-def folded(text: str) -> str:
-    """Lower case, character by character: one that would become two stays."""
-    if len(text) > STRETCH:
-        return changed(text, folded)
-    if text.isascii():
-        return text.lower()
-    whole = text.replace("Σ", "σ").lower()  # at the end of a word Python would make it another letter
-    if len(whole) == len(text):
-        return whole
-    return "".join([lower if len(lower := c.lower()) == 1 else c for c in text])
 
 
 def _citext(value: str) -> bytes:

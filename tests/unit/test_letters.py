@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import random
+import re
+import unicodedata
+
 import pytest
 
+from shardforge import letters
 from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.functions import normalization, textsearch_parser, trigrams
+from shardforge.sql.types.regex_alphabet import by_class
 from tests.inprocess import failure, run, running_node, session_of
 
 
@@ -40,3 +47,33 @@ async def test_a_database_reports_the_ctype_that_it_was_made_with() -> None:
             ("plain", "C", "C"),
             ("usual", "C", "C.UTF-8"),
         ]
+
+
+def test_the_alphabet_of_classes_keeps_every_set() -> None:
+    chance, alphabet = random.Random(3), by_class()
+    edges = {edge + step for run in letters.members_of("alpha") for edge in run for step in (-1, 0, 1)}
+    codes = sorted(edges | {0, 0x7F, 0x80, 0xD7FF, 0xE000, letters.CODE_MAX})
+    text = "".join(chr(code) for code in codes if not 0xD800 <= code < 0xE000)
+    renumbered = alphabet.text(text)
+    assert len(set(renumbered.encode().decode())) == len(text)
+    sets = [(letters.members_of(name), alphabet.members_of(name)) for name in letters.CLASSES]
+    for _ in range(20):
+        low, high = sorted(chance.sample(codes, 2))
+        sets.append((((low, high),), letters.union(alphabet.run(low, high))))
+    for natural, own in sets:
+        wanted = [found.start() for found in re.finditer(letters.bracketed(natural), text)]
+        assert [found.start() for found in re.finditer(letters.bracketed(own), renumbered)] == wanted
+
+
+def test_stored_keys_keep_the_dotted_capital_i() -> None:
+    assert (letters.lower("İÄΣ"), letters.folded("İÄΣ")) == ("iäσ", "İäσ")
+
+
+def test_characters_of_a_later_unicode_are_no_letters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unicodedata, "unidata_version", "16.0.0")
+    text = "é\ua7cbe\u0301"
+    assert letters.lower(text) == text
+    assert letters.without_newer(text) == "é\uffffe\u0301"
+    assert list(trigrams.words_of(text)) == ["é", "e"]
+    assert [token.text for token in textsearch_parser.tokens(text)] == ["é", "\ua7cb", "e\u0301"]
+    assert normalization.normalize(text, "NFC") == "é\ua7cbé"

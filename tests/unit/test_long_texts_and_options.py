@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hmac
 import random
-import re
 import sys
 import uuid
 from collections.abc import Callable
@@ -130,14 +129,6 @@ def test_a_long_part_is_found_at_its_first_place(monkeypatch: pytest.MonkeyPatch
 def test_every_kind_of_white_space_is_trimmed() -> None:
     spaces = "".join(filter(str.isspace, map(chr, range(sys.maxunicode))))
     assert copies.trimmed(f"{spaces}{BLANKS}a b{spaces}") == "a b"
-
-
-def test_long_and_short_citext_have_the_same_letters() -> None:
-    letters = "".join(c for c in map(chr, range(0x1F000)) if c.lower() != c or c.upper() != c)
-    caseless = citext._caseless(letters)
-    for letter, plain in zip(letters, caseless, strict=True):
-        places = [found.start() for found in re.finditer(letter, letters, re.IGNORECASE)]
-        assert places == [found.start() for found in re.finditer(plain, caseless)], letter
 
 
 def test_a_child_reads_large_messages_and_is_replaced_when_it_has_ended(pacer: Counting) -> None:

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies
+from shardforge import copies, letters
 from shardforge.errors import QueryError
-from shardforge.keys import folded
+from shardforge.letters import folded
 from shardforge.sql.functions import (
     arrays,
     bits,
@@ -65,7 +65,7 @@ def by_length(pairs: list[tuple[str, str]]) -> list[tuple[str, str]]:
 
 
 CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
-    "upper": lambda: (text.upper(MIXED), "ÄΣ'\"\\ ,ßİX\n" * TIMES),
+    "upper": lambda: (letters.upper(MIXED), "ÄΣ'\"\\ ,ßİX\n" * TIMES),
     "lower": lambda: (folded("ÄΣ " * TIMES), "äσ " * TIMES),
     "initcap": lambda: (text.initcap(("ä" * 1000 + " ") * 30), ("Ä" + "ä" * 999 + " ") * 30),
     "octet_length": lambda: (text.octet_length(MIXED), len(DATA)),

@@ -11,9 +11,10 @@ import pytest
 import re2
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import matching, regex
+from shardforge.sql.functions import matching, regex, submatches
 from shardforge.sql.functions.pattern import like_matcher
-from shardforge.sql.functions.regex import compile_regex
+from shardforge.sql.functions.regex import compile_regex, for_re2
+from shardforge.sql.types.regex_parser import parse_regex
 from tests.unit.test_functions_golden import GOLDEN, answer
 
 
@@ -89,22 +90,23 @@ def test_nested_repeats_read_a_text_once() -> None:
 
 @pytest.mark.parametrize("known", [True, False], ids=["RE2", "regex"])
 def test_other_matchers_answer_as_postgresql_too(known: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    def knows_nothing(_source: str, _flags: int) -> None:
+    def knows_nothing(_self: object, _source: str) -> None:
         raise re2.error
 
     monkeypatch.setattr(regex, "SHORT", -1)
     if not known:
-        monkeypatch.setattr(matching, "Linear", knows_nothing)
+        monkeypatch.setattr(matching.Linear, "__init__", knows_nothing)
     matching.matcher.cache_clear()
+    compile_regex.cache_clear()
     wrong = []
     for line in (GOLDEN / "pattern.jsonl").read_text("utf-8").splitlines():
         case = json.loads(line)
         signature, args = case.pop("f"), case.pop("a")
-        if known or "ß" not in args[0]:  # which letters are one in either case is not quite the same there
-            ours = answer(signature, args)
-            if ours != case:
-                wrong.append(f"{signature} {args}: PostgreSQL {case}, ours {ours}")
+        ours = answer(signature, args)
+        if ours != case:
+            wrong.append(f"{signature} {args}: PostgreSQL {case}, ours {ours}")
     matching.matcher.cache_clear()
+    compile_regex.cache_clear()
     assert not wrong, "\n".join(wrong[:20])
 
 
@@ -127,3 +129,27 @@ def test_every_matcher_finds_the_same_places(monkeypatch: pytest.MonkeyPatch) ->
             monkeypatch.setattr(regex, "SHORT", short)
             by_length.append([found.span() for found in compiled.matches(text)])
         assert by_length[0] == by_length[1], (pattern, text)
+
+
+def test_a_match_that_takes_too_long_to_take_apart_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(submatches, "STEPS_MAX", 50)
+    with pytest.raises(QueryError, match="regular expression is too complex"):
+        compile_regex(r"(a|ab)*").search("a" * 100, captures=True)
+
+
+def test_classes_of_letters_are_written_in_few_characters() -> None:
+    assert len(parse_regex(r"\yword\y", "i").root.text) < 1000
+
+
+@pytest.mark.parametrize(
+    ("pattern", "options", "matched", "other"),
+    [
+        (r"^.*\\Zip.*$", "", "C:\\Zip", "C:\\zip"),
+        (r"^\w+$", "", "भारत", "m²"),
+        ("^k$", "i", "K", "\u212a"),
+        ("^[h-j]$", "i", "I", "\u0130"),
+    ],
+)
+def test_the_columnar_copy_gets_the_same_expression(pattern: str, options: str, matched: str, other: str) -> None:
+    source = for_re2(pattern, options)
+    assert [re2.search(source, text) is not None for text in (matched, other)] == [True, False]

@@ -9,7 +9,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.columns import functions
 from shardforge.sql.columns.date_texts import written
 from shardforge.sql.columns.values import Value, quoted
-from shardforge.sql.functions.regex import compile_regex
+from shardforge.sql.functions.regex import for_re2
 from shardforge.sql.types.values import Interval
 
 Known = Sequence[Any]
@@ -81,7 +81,7 @@ def translated(proc: int, known: Known, argument: Translated, *, in_utc: bool, n
 def _match(name: str, pattern: object, text: Value) -> Value | None:
     word, options = MATCHES[name]
     try:
-        source = compile_regex(pattern, options).for_re2() if isinstance(pattern, str) else None
+        source = for_re2(pattern, options) if isinstance(pattern, str) else None
     except DatabaseError:  # that is told with the first row
         return None
     return None if source is None else Value(f"({word}regexp_matches({text.sql}, {quoted(source)}))")

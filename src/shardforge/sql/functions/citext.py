@@ -6,22 +6,17 @@ Source: PostgreSQL 15, contrib/citext.
 from __future__ import annotations
 
 import operator
-import re
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any
 
 from shardforge import copies
-from shardforge.keys import folded
+from shardforge.letters import folded, lower, upper
 from shardforge.sql.functions import regexp
-from shardforge.sql.functions.matching import LONG_SOURCE
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import concatenate, position_of, upper
+from shardforge.sql.functions.text import concatenate, position_of
 from shardforge.sql.types.values import Array
 from shardforge.turns import each
-
-_TWINS: Final = str.maketrans("\u0130\u1fd3\u1fe3\ufb05", "i\u0390\u03b0\ufb06")
-"""Equal without case, though the other case of each has several characters."""
 
 
 def _without_case(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
@@ -77,18 +72,13 @@ def strpos(text: str, part: str) -> int:
     return position_of(folded(text), folded(part))
 
 
-def _caseless(text: str) -> str:
-    """As many characters, which are equal where `re.IGNORECASE` takes them for equal."""
-    return folded(upper(text)).translate(_TWINS)
-
-
 def _fields(text: str, delimiter: str) -> Iterator[str]:
-    """`re.split` at a delimiter in any case, for long texts."""
+    """The parts of a text between the places of a delimiter in any case."""
     if not delimiter:
         yield from chain([""], each(text), [""])
         return
     start = 0
-    for field in copies.split(copies.changed(text, _caseless), copies.changed(delimiter, _caseless)):
+    for field in copies.split(lower(text), lower(delimiter)):
         yield copies.cut(text, start, start + len(field))
         start += len(field) + len(delimiter)
 
@@ -98,18 +88,13 @@ def replace(text: str, old: str, new: str) -> str:
     """Text with every `old` replaced."""
     if not old:
         return text
-    if len(text) + len(new) > copies.STRETCH or len(old) > LONG_SOURCE:
-        return copies.grown(copies.between(_fields(text, old), new))
-    return re.sub(re.escape(old), lambda _: new, text, flags=re.IGNORECASE)
+    return copies.grown(copies.between(_fields(text, old), new))
 
 
 @implements("split_part(citext,citext,integer)")
 def split_part(text: str, delimiter: str, number: int) -> str | None:
     """One of the parts between delimiters; NULL when there are fewer."""
-    if len(text) > copies.STRETCH or len(delimiter) > LONG_SOURCE:
-        return next(islice(_fields(text, delimiter), number - 1, None), None) if number > 0 else None
-    parts = re.split(re.escape(delimiter), text, flags=re.IGNORECASE)
-    return parts[number - 1] if 1 <= number <= len(parts) else None
+    return next(islice(_fields(text, delimiter), number - 1, None), None) if number > 0 else None
 
 
 @implements("translate(citext,citext,text)")
@@ -117,6 +102,6 @@ def translate(text: str, old: str, new: str) -> str:
     """Text with characters of `old`, in both cases, replaced by those of `new` at the same place."""
     table: dict[str, str] = {}
     for place, char in enumerate(each(old)):
-        for either in (char.lower(), char.upper()):
+        for either in (lower(char), upper(char)):
             table.setdefault(either, new[place : place + 1])
     return copies.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))

@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from hashlib import blake2b
-from itertools import takewhile
+from itertools import product, takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.keys import key_encoder
+from shardforge.letters import lower
 from shardforge.sql.functions import trigrams
 from shardforge.sql.types.textsearch import Both, Word, parse_query
 from shardforge.storedtypes import element_of
@@ -192,13 +193,23 @@ def _text_terms(text: str) -> Iterable[bytes]:
     return {term for word in trigrams.words_of(text) for term in _word_terms(word)}
 
 
-def _like(_context: Any, pattern: str) -> Question:
-    """The pieces that every match has: those of the pattern's fixed parts."""
+def _fixed_pieces(pattern: str) -> list[str]:
+    """The pieces that every match of a LIKE pattern has: those of its fixed parts."""
     found: set[str] = set()
     for word, begins, ends in trigrams.fixed_words(pattern):
         padded = f"{'  ' * begins}{word}{' ' * ends}"
         found.update(padded[at : at + 3] for at in range(len(padded) - 2))
-    return every(Term(piece.encode()) for piece in sorted(found))
+    return sorted(found)
+
+
+def _like(_context: Any, pattern: str) -> Question:
+    return every(Term(piece.encode()) for piece in _fixed_pieces(pattern))
+
+
+def _like_in_any_case(_context: Any, pattern: str) -> Question:
+    """Stored pieces keep the dotted capital I (see `letters.folded`), which ILIKE takes for an i."""
+    spellings = (product(*("i\u0130" if c == "i" else c for c in piece)) for piece in _fixed_pieces(lower(pattern)))
+    return every(either(Term("".join(spelling).encode()) for spelling in same) for same in spellings)
 
 
 def _alike(setting: str) -> Ask:
@@ -214,7 +225,7 @@ _TRIGRAMS: Final = TermClass(
     _text_terms,
     {
         ("textlike", 0): _like,
-        ("texticlike", 0): _like,
+        ("texticlike", 0): _like_in_any_case,
         ("texteq", 0): _all_terms(_text_terms),
         ("texteq", 1): _all_terms(_text_terms),
         ("similarity_op", 0): _alike("pg_trgm.similarity_threshold"),

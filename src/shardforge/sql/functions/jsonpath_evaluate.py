@@ -18,7 +18,6 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.jsonb_places import place_of
 from shardforge.sql.functions.jsonpath_datetime import Moment, moment, order_of
-from shardforge.sql.functions.jsonpath_regex import compile_regex
 from shardforge.sql.functions.numeric import (
     numeric_abs,
     numeric_add,
@@ -30,10 +29,12 @@ from shardforge.sql.functions.numeric import (
     numeric_sub,
     numeric_uminus,
 )
+from shardforge.sql.functions.regex import compile_regex
 from shardforge.sql.types.json import json_number
 from shardforge.sql.types.jsonpath import COMPARISONS, LAST_LEVEL, PREDICATES, JsonPath, PathNode
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.long_trees import list_of
+from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.values import JsonTree
 from shardforge.turns import breathe, parts
 
@@ -407,7 +408,8 @@ class Evaluator:
         test: Callable[[JsonTree, JsonTree], Truth]
         if node.kind == "like_regex":
             assert isinstance(node.value, tuple), "a pattern and its flags"
-            matches = compile_regex(*node.value)
+            pattern, flags = node.value
+            matches = compile_regex(pattern, xquery_options(flags)).test
             test = lambda item, _other: matches(item) if _is_string(item) else None  # noqa: E731
             right: list[JsonTree] = [None]
         elif node.kind == "starts with":

@@ -105,7 +105,7 @@ implements("_lca")(lambda paths: lca(*filter(None, paths.elements)))
 
 
 def _matches(path: str, query: str) -> bool:
-    return matcher(rf"\A{query_pattern(query).pattern}\Z", 0).holds(_dotted(path))
+    return matcher(rf"\A{query_pattern(query).pattern}\Z").holds(_dotted(path))
 
 
 def _matches_any(path: str, queries: Array) -> bool:

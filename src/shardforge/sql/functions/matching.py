@@ -4,15 +4,15 @@ Python's `re` tries one way after the other, and a short pattern can have more w
 ways at once. It knows no backreferences and no look-around; those patterns go to `regex`, which tries too, but lets the
 interpreter go and has a time limit.
 
-Patterns are given in the syntax of `re`, as `regex.py` and `jsonpath_regex.py` write them, with \\w and \\W between
-brackets only.
+Patterns are given in the syntax of `re`, as `regex_parser` writes them. A dot matches every character. All places count
+characters.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import cache, cached_property, lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, AnyStr, Final, Protocol, TypeVar
 
 import re2
@@ -24,15 +24,13 @@ from shardforge.sql.types.tokens import patiently
 from shardforge.turns import breathe, due, each, on_thread
 
 SECONDS_MAX: Final = 10.0
-"""And then so long there."""
+"""How long `regex` may search one value."""
 LARGE_TEXT: Final = 500_000
 """Bytes that are searched on a thread: a few milliseconds."""
 LONG_SOURCE: Final = 2_000
 """Characters of an expression that Python reads in some two milliseconds."""
 MEMORY_MAX: Final = 4 << 20
 """Of one expression's automaton. RE2 works on without one, only slower."""
-_ESCAPES: Final = re.compile(r"\\(?:u([0-9a-f]{4})|(.))", re.DOTALL)
-_FLAGS: Final = {re.IGNORECASE: "i", re.MULTILINE: "m", re.DOTALL: "s"}
 _NOWHERE: Final = (-1, -1)
 _CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
 """The bytes of UTF-8 that begin no character."""
@@ -52,7 +50,7 @@ class Found(Protocol):
 
 
 class Match:
-    """A match that RE2 has found, with its submatches."""
+    """A match, with its submatches."""
 
     __slots__ = ("_spans", "_text")
 
@@ -99,10 +97,9 @@ class Subject:
         """The place of a character among the bytes."""
         if len(self.data) == len(self.text):
             return character
-        if character < self._characters:
-            self._characters = self._passed = 0
-        for piece in _between(self.text, self._characters, character):
-            self._passed += len(piece.encode("utf-8", "surrogatepass"))
+        pieces = _between(self.text, *sorted((self._characters, character)))
+        distance = sum(len(piece.encode("utf-8", "surrogatepass")) for piece in pieces)
+        self._passed += distance if character > self._characters else -distance
         self._characters = character
         return self._passed
 
@@ -110,10 +107,9 @@ class Subject:
         """The place of a byte among the characters."""
         if len(self.data) == len(self.text) or byte < 0:
             return byte
-        if byte < self._passed:
-            self._characters = self._passed = 0
-        for piece in _between(self.data, self._passed, byte):
-            self._characters += len(piece.translate(None, _CONTINUATIONS))
+        pieces = _between(self.data, *sorted((self._passed, byte)))
+        distance = sum(len(piece.translate(None, _CONTINUATIONS)) for piece in pieces)
+        self._characters += distance if byte > self._passed else -distance
         self._passed = byte
         return self._characters
 
@@ -140,73 +136,26 @@ def escaped(text: str) -> str:
     return copies.changed(text, re.escape)
 
 
-class Matcher(Protocol):
-    """An expression, ready to be matched."""
-
-    def holds(self, text: str) -> bool:
-        """Whether there is a match."""
-        ...
-
-    def search(self, subject: Subject, start: int, *, longest: bool, captures: bool) -> Found | None:
-        """The first match from a place on; of those that begin there the longest, or the shortest."""
-        ...
-
-
-@lru_cache(maxsize=64)
-def matcher(source: str, flags: int) -> Matcher:
+@lru_cache(maxsize=512)
+def matcher(source: str) -> Linear | Backtracking:
     """The expression, for RE2 if it knows all that is in it. Raises regex.error."""
+    return linear(source) or Backtracking(source)
+
+
+def linear(source: str) -> Linear | None:
+    """The expression for RE2; None if it has what RE2 does not know, or is too large for it."""
     try:
-        return Linear(source, flags)
+        return Linear(source)
     except re2.error:
-        return _Limited(_translation(source, flags))
-
-
-@lru_cache(maxsize=128)
-def linear(source: str, flags: int) -> Linear:
-    """A part of an expression, for RE2. Raises re2.error for what RE2 does not know."""
-    return Linear(source, flags)
-
-
-def _translation(source: str, flags: int) -> str:
-    letters = "".join([letter for flag, letter in _FLAGS.items() if flags & flag])
-    return (f"(?{letters})" if letters else "") + _ESCAPES.sub(_translated, source)
-
-
-def for_re2(source: str, flags: int) -> str | None:
-    """The expression in RE2's syntax, if that has all that is in it. Raises regex.error."""
-    found = matcher(source, flags)
-    return found.source if isinstance(found, Linear) else None
-
-
-def _translated(escape: re.Match[str]) -> str:
-    """An escape as it is written for RE2 and `regex`: their \\w differs from `re`'s, and from each other's."""
-    if escape[1]:
-        return chr(int(escape[1], 16))
-    return _word(negated=escape[2] == "W") if escape[2] in "wW" else escape[0]
-
-
-@cache
-def _word(*, negated: bool) -> str:
-    """The characters of \\w, or all others, as they stand between brackets."""
-    ranges = []
-    for low in (*range(0, 0xD800, 0x4800), *range(0xE000, 0x110000, 0x2000)):  # no surrogates: UTF-8 has none
-        text = "".join(map(chr, range(low, low + (0x4800 if low < 0xD800 else 0x2000))))
-        runs = re.findall(r"\W+" if negated else r"\w+", text)
-        ranges += [f"{_plain(run[0])}-{_plain(run[-1])}" for run in runs]
-        breathe()
-    return "".join(ranges)
-
-
-def _plain(character: str) -> str:
-    return character if character > "\x7f" else f"\\x{ord(character):02x}"
+        return None
 
 
 class Linear:
     """An expression for RE2."""
 
-    def __init__(self, source: str, flags: int) -> None:
+    def __init__(self, source: str) -> None:
         """Raises re2.error for what RE2 does not know."""
-        self.source = _translation(source, flags).replace(r"\Z", r"\z")
+        self.source = "(?s)" + source.replace(r"\Z", r"\z")  # a backslash of the text is written \x5c
         self._longest = self._compiled(longest=True)
 
     def _compiled(self, *, longest: bool) -> Callable[..., list[Span]]:
@@ -222,33 +171,35 @@ class Linear:
         return self._compiled(longest=False)
 
     def holds(self, text: str) -> bool:
-        """See `Matcher`."""
+        """Whether there is a match."""
         subject = Subject(text)
         return _asked(self._longest, re2._Anchor.UNANCHORED, subject, 0, len(subject.data))[0] != _NOWHERE
 
-    def search(self, subject: Subject, start: int, *, longest: bool, captures: bool) -> Match | None:
-        """See `Matcher`."""
-        begin, end = _asked(self._longest, re2._Anchor.UNANCHORED, subject, subject.byte(start), len(subject.data))[0]
-        if begin < 0:
+    def search(self, subject: Subject, start: int, *, longest: bool) -> Span | None:
+        """The first match from a place on; of those that begin there the longest, or the shortest."""
+        found = _asked(self._longest, re2._Anchor.UNANCHORED, subject, subject.byte(start), len(subject.data))[0]
+        if found == _NOWHERE:
             return None
-        if not longest:
-            end = self._shortest(subject, begin, end)
-        spans = [(begin, end)]
-        if captures:
-            spans = _asked(self._with_submatches, re2._Anchor.ANCHOR_BOTH, subject, begin, end)
-        return Match(subject.text, [(subject.character(low), subject.character(high)) for low, high in spans])
+        end = found[1] if longest else self._first_end(subject, *found)
+        return subject.character(found[0]), subject.character(end)
+
+    def submatches(self, subject: Subject, begin: int, end: int) -> list[Span]:
+        """A match and its groups, as a matcher that tries one way after the other would find them."""
+        spans = _asked(self._with_submatches, re2._Anchor.ANCHOR_BOTH, subject, subject.byte(begin), subject.byte(end))
+        return [(subject.character(low), subject.character(high)) for low, high in spans]
 
     def fits(self, subject: Subject, begin: int, end: int) -> bool:
-        """Whether it matches all that is between two bytes."""
-        return _asked(self._longest, re2._Anchor.ANCHOR_BOTH, subject, begin, end)[0] != _NOWHERE
+        """Whether it matches all that is between two places."""
+        found = _asked(self._longest, re2._Anchor.ANCHOR_BOTH, subject, subject.byte(begin), subject.byte(end))
+        return found[0] != _NOWHERE
 
-    def longest(self, subject: Subject, begin: int, limit: int) -> int | None:
-        """The end of the longest match from a byte on that ends at `limit` or before."""
-        found = _asked(self._longest, re2._Anchor.ANCHOR_START, subject, begin, limit)[0]
-        return None if found == _NOWHERE else found[1]
+    def longest(self, subject: Subject, begin: int, limit: int) -> int:
+        """The end of the longest match from a place on that ends at `limit` or before; -1 for none."""
+        found = _asked(self._longest, re2._Anchor.ANCHOR_START, subject, subject.byte(begin), subject.byte(limit))
+        return subject.character(found[0][1])
 
-    def _shortest(self, subject: Subject, begin: int, end: int) -> int:
-        """The first end of a match from `begin`: whether there is one up to a place is asked for ever closer places."""
+    def _first_end(self, subject: Subject, begin: int, end: int) -> int:
+        """The first end of a match, in bytes: whether there is one up to a place is asked for ever closer places."""
         low, high, step = begin - 1, begin, 16
         while high < end and not self._ends(subject, begin, high):
             low, high, step = high, min(high + step, end), 2 * step
@@ -275,48 +226,44 @@ def _asked(match: Callable[..., list[Span]], anchor: Any, subject: Subject, star
     return found
 
 
-class _Limited:
+class Backtracking:
     """An expression for `regex`."""
 
     def __init__(self, source: str) -> None:
         self._source = source
-        self._compiled = _read(regex.compile, source)
-
-    def holds(self, text: str) -> bool:
-        """See `Matcher`."""
-        return _limited(self._compiled.search, text) is not None
-
-    def search(self, subject: Subject, start: int, *, longest: bool, captures: bool) -> Found | None:
-        """See `Matcher`."""
-        text = subject.text
-        found = _limited((self._longest if longest else self._compiled).search, text, start)
-        if found is None or (longest and not captures):
-            return found
-        begin, end = found.span()
-        for place in (end,) if longest else range(begin, end):
-            exact = _limited(_ending(self._source, len(text) - place).match, text, begin)
-            if exact is not None:
-                return exact
-        return found
+        self._first = _read(regex.compile, source, regex.DOTALL)
 
     @cached_property
     def _longest(self) -> Any:
-        return _read(regex.compile, self._source, regex.POSIX)
+        return _read(regex.compile, self._source, regex.DOTALL | regex.POSIX)
+
+    def holds(self, text: str) -> bool:
+        """Whether there is a match."""
+        return _limited(self._first.search, text) is not None
+
+    def search(self, text: str, start: int, *, longest: bool) -> list[Span] | None:
+        """The first match from a place on, and its groups; of those that begin there the longest, or any."""
+        found = _limited((self._longest if longest else self._first).search, text, start)
+        return None if found is None else list(found.regs)
+
+    def end_from(self, text: str, place: int) -> int:
+        """The end of a match that begins at a place; -1 for none."""
+        found = _limited(self._first.match, text, place)
+        return -1 if found is None else int(found.end())
 
 
-@lru_cache(maxsize=256)
-def _ending(source: str, rest: int) -> Any:
-    """The expression for matches after which so many characters follow; what stands there still constrains it."""
-    return _read(regex.compile, f"(?:{source})(?=[\\s\\S]{{{rest}}}\\Z)")
+def too_complex() -> QueryError:
+    """54001, for a match that is given up."""
+    return QueryError(
+        "regular expression is too complex",
+        "54001",
+        hint="Expressions with backreferences, look-around or word boundaries may take ever longer on long texts.",
+    )
 
 
-def _limited(method: Callable[..., Any], *args: Any) -> Found | None:
+def _limited(method: Callable[..., Any], *args: Any) -> Any:
     """Call a method of `regex` with a time limit. Raises: 54001."""
     try:
-        return patiently(method, *args, seconds_max=SECONDS_MAX)  # type: ignore[no-any-return]
+        return patiently(method, *args, seconds_max=SECONDS_MAX)
     except TimeoutError:
-        raise QueryError(
-            "regular expression is too complex",
-            "54001",
-            hint="Expressions with backreferences, look-around or word boundaries may take ever longer on long texts.",
-        ) from None
+        raise too_complex() from None

@@ -12,7 +12,7 @@ from io import StringIO
 from itertools import chain, groupby
 from typing import Any, Final
 
-from shardforge import copies
+from shardforge import copies, letters
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.registry import implements
 from shardforge.turns import breathe, each
@@ -33,6 +33,22 @@ def _form(name: str) -> Any:
 def normalize(text: str, name: str) -> str:
     """The text in a normalization form."""
     form = _form(name)
+    if letters.interpreter_agrees(text):
+        return _normalized(text, form)
+    return copies.grown(part if newer else _normalized(part, form) for part, newer in _by_age(text))
+
+
+def _by_age(text: str) -> Iterator[tuple[str, bool]]:
+    """The runs of a text, each with whether its characters are newer than `letters`: those stay as they are."""
+    start = 0
+    for known in copies.split(letters.without_newer(text), letters.NEWER):
+        end = start + len(known)
+        yield known, False
+        yield text[end : end + 1], True
+        start = end + 1
+
+
+def _normalized(text: str, form: Any) -> str:
     if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
         return unicodedata.normalize(form, text)
     return copies.grown(
@@ -44,7 +60,7 @@ def normalize(text: str, name: str) -> str:
 @implements("unicode_is_normalized")
 def is_normalized(text: str, name: str) -> bool:
     """Whether the text is in a normalization form."""
-    form = _form(name)
+    form, text = _form(name), letters.without_newer(text)
     if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
         return unicodedata.is_normalized(form, text)
     return all(unicodedata.is_normalized(form, piece) for piece in _pieces(text))
@@ -65,7 +81,7 @@ def _pieces(text: str) -> Iterator[str]:
 def _joins_the_previous(char: str) -> bool:
     """Whether a character may be composed with, or moved before, the one before it: marks and some vowel letters."""
     first = unicodedata.normalize("NFKD", char)[0]
-    return unicodedata.category(first)[0] == "M" or "\u1160" <= first <= "\u11ff" or first == "\U00016d67"
+    return unicodedata.category(first)[0] == "M" or "\u1160" <= first <= "\u11ff"
 
 
 def _decomposed(text: str, form: str) -> str:

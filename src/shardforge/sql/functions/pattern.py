@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from shardforge import copies
 from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
-from shardforge.keys import folded
+from shardforge.letters import lower
 from shardforge.sql.functions.matching import compiled, escaped
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -170,13 +170,13 @@ def textnlike(text: str, pattern: str) -> bool:
 @implements("texticlike", "nameiclike")
 def texticlike(text: str, pattern: str) -> bool:
     """text ILIKE pattern."""
-    return bool(like_matcher(folded(pattern))(folded(text)))
+    return bool(like_matcher(lower(pattern))(lower(text)))
 
 
 @implements("texticnlike", "nameicnlike")
 def texticnlike(text: str, pattern: str) -> bool:
     """text NOT ILIKE pattern."""
-    return not like_matcher(folded(pattern))(folded(text))
+    return not like_matcher(lower(pattern))(lower(text))
 
 
 def _characters(data: bytes) -> str:

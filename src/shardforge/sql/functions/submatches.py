@@ -1,10 +1,10 @@
 """Where the groups of a regular expression match, by PostgreSQL's rules.
 
-RE2 says whether a part of an expression matches a part of the text. That is enough to take a match apart: the first of
-two neighbours gets the longest text (or, if it prefers that, the shortest) with which the second still matches the
-rest; of several branches the first that matches counts; of a repeated group the last repetition does. The tree has
-PostgreSQL's shape, because its shape decides which parts are neighbours: parts without groups that prefer the same are
-one part.
+It is enough to know whether a part of an expression matches a part of the text: the first of two neighbours gets the
+longest text (or, if it prefers that, the shortest) with which the second still matches the rest; of several branches
+the first that matches counts; of a repeated group the last repetition does. A backreference passes for any text until
+its turn comes; if it then differs from its group, the next possibility is tried. The tree has PostgreSQL's shape,
+because its shape decides which parts are neighbours: parts without groups that prefer the same are one part.
 
     (\\w+?)(?:-(\\w+))?      ->      (\\w+?)  .  ( * ( -  .  (\\w+) ) )
 
@@ -15,59 +15,67 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Final, TypeAlias
+from functools import cached_property, lru_cache
+from typing import Final
 
-from shardforge.errors import QueryError
-from shardforge.sql.functions.matching import Match, Span, Subject, linear
+from shardforge import copies
+from shardforge.sql.functions.matching import Backtracking, Linear, Span, Subject, linear, too_complex
+from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
 from shardforge.turns import each
 
-DISSECTED_MAX: Final = 20_000
-"""Bytes of one match that are taken apart: the time grows with their square."""
+STEPS_MAX: Final = 10_000_000
+"""Questions to the matchers about one match."""
+_CHARACTERS_A_STEP: Final = 500
+"""RE2 reads so many in the time that it takes to ask it."""
 
-LONGER, SHORTER = 1, 2
-"""What a part prefers to match."""
-_MIXED, _GROUP = 4, 8
-"""What it holds: parts that prefer different things, and groups."""
+MIXED, _GROUP, _REFERENCE = 4, 8, 16
+"""What a part holds: parts that prefer different things, groups, and backreferences."""
 _PREFERENCE: Final = LONGER | SHORTER
+_ANY_TEXT: Final = Part(".", 0, None)
+_UNSET: Final = (-1, -1)
 
 
-@dataclass(frozen=True, slots=True)
-class Part:
-    """An atom and its quantifier. `prefers`: LONGER or SHORTER, 0 without one; `branches`: what parentheses hold."""
-
-    text: str
-    low: int
-    high: int | None
-    prefers: int
-    group: int = 0
-    branches: Branches = ()
-
-
-Branches: TypeAlias = tuple[tuple[Part, ...], ...]
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, eq=False)
 class Tree:
-    """A part of an expression. `kind`: "" for one without groups, "." neighbours, "|" branches, "*" a repetition."""
+    """A part of an expression.
+
+    `kind`: "" for one without groups, "." neighbours, "|" branches, "*" a repetition, "\\" a backreference.
+    """
 
     kind: str
-    text: str
+    parts: tuple[Part, ...]
+    """What it matches, without regard to groups."""
     flags: int
     children: tuple[Tree, ...] = ()
     group: int = 0
-    high: int | None = None
+    quantified: Part = _ANY_TEXT
+    """The bounds of a repetition or a backreference."""
+
+    @cached_property
+    def linear(self) -> Linear | None:
+        """Its parts for RE2, if that knows them."""
+        return linear(_written(self.parts))
+
+
+def _written(parts: tuple[Part, ...]) -> str:
+    texts = []
+    for part in each(parts):
+        atom = "|".join(map(_written, part.branches)) if part.branches else part.text
+        bounds = "" if part.low == part.high == 1 else f"{{{part.low},{'' if part.high is None else part.high}}}"
+        texts.append(f"(?:{atom}){bounds}")
+    return "".join(texts)
 
 
 def _up(flags: int) -> int:
-    return flags & (_MIXED | _GROUP) | (_MIXED if flags & _PREFERENCE == _PREFERENCE else 0)
+    return flags & ~_PREFERENCE | (MIXED if flags & _PREFERENCE == _PREFERENCE else 0)
 
 
 def _combined(first: int, second: int) -> int:
     return _up(first | second) | (first & _PREFERENCE or second & _PREFERENCE)
 
 
-def _times(text: str, low: int, high: int | None) -> str:
-    return f"(?:{text}){{{low},{'' if high is None else high}}}" if (low, high) != (1, 1) else f"(?:{text})"
+def _times(atom: Tree, low: int, high: int | None) -> tuple[Part, ...]:
+    return atom.parts if low == high == 1 else (Part("", low, high, branches=(atom.parts,)),)
 
 
 def tree_of(branches: Branches) -> Tree:
@@ -78,146 +86,215 @@ def tree_of(branches: Branches) -> Tree:
     flags = LONGER
     for branch in each(made):
         flags |= _up(flags | branch.flags)
-    text = "|".join(f"(?:{branch.text})" for branch in each(made))
-    return Tree("|" if _up(flags) else "", text, flags, tuple(made) if _up(flags) else ())
+    parts = (Part("", branches=tuple(branch.parts for branch in each(made))),)
+    return Tree("|", parts, flags, tuple(made)) if _up(flags) else Tree("", parts, flags)
 
 
 def _branch(parts: tuple[Part, ...]) -> Tree:
     """Parts in a row. Those before the first that is of interest are one, it is another, and so is the rest."""
-    before = Tree("", "", 0)
-    for at, part in enumerate(parts):
+    plain: list[Part] = []
+    preferred = 0
+    for at, part in enumerate(each(parts)):
         if part.high == 0:
             continue
-        atom = tree_of(part.branches) if part.branches else Tree("", part.text, 0)
-        if part.group:
-            atom = _captured(atom, part.group)
-        flags = before.flags | part.prefers | atom.flags
-        if not _up(flags):
-            before = Tree("", before.text + _times(atom.text, part.low, part.high), flags)
+        atom = _atom(part)
+        if not _up(preferred | part.prefers | atom.flags):
+            plain += _times(atom, part.low, part.high)
+            preferred |= part.prefers | atom.flags
             continue
-        middle = _repeated(atom, part)
+        before, middle = Tree("", tuple(plain), preferred), _repeated(atom, part)
         if at + 1 == len(parts):
-            return _neighbours(before, middle) if before.text else middle
+            return _neighbours(before, middle) if plain else middle
         rest = _branch(parts[at + 1 :])
         flags = _combined(part.prefers, atom.flags)
         flags |= _combined(flags, rest.flags)
-        if not before.text:
-            return Tree(".", middle.text + _alone(rest), _combined(0, flags), (middle, rest))
+        if not plain:
+            return Tree(".", middle.parts + rest.parts, _combined(0, flags), (middle, rest))
         if not (middle.kind or rest.kind or _up(middle.flags | rest.flags)):
-            last = Tree("", middle.text + _alone(rest), _combined(middle.flags, rest.flags))
+            last = Tree("", middle.parts + rest.parts, _combined(middle.flags, rest.flags))
         else:
-            last = Tree(".", middle.text + _alone(rest), flags, (middle, rest))
+            last = Tree(".", middle.parts + rest.parts, flags, (middle, rest))
         return _neighbours(before, last)
-    return before
+    return Tree("", tuple(plain), preferred)
 
 
-def _captured(atom: Tree, group: int) -> Tree:
+def _atom(part: Part) -> Tree:
+    if part.reference:
+        return Tree("\\", (_ANY_TEXT,), _REFERENCE, quantified=part)
+    atom = tree_of(part.branches) if part.branches else Tree("", (Part(part.text),), 0)
+    if not part.group:
+        return atom
     if atom.group:  # ((x))
-        return Tree(".", atom.text, atom.flags, (atom, Tree("", "", 0)), group)
-    return replace(atom, flags=atom.flags | _GROUP, group=group)
-
-
-def _alone(tree: Tree) -> str:
-    return f"(?:{tree.text})" if tree.kind == "|" or "|" in tree.text else tree.text
+        return Tree(".", atom.parts, atom.flags, (atom, Tree("", (), 0)), part.group)
+    return replace(atom, flags=atom.flags | _GROUP, group=part.group)
 
 
 def _neighbours(left: Tree, right: Tree) -> Tree:
     flags = left.flags | _combined(left.flags, right.flags)
-    return Tree(".", _alone(left) + _alone(right), flags, (left, right))
+    return Tree(".", left.parts + right.parts, flags, (left, right))
 
 
 def _repeated(atom: Tree, part: Part) -> Tree:
     """An atom with its quantifier."""
-    low, high, own = part.low, part.high, atom.flags & (_PREFERENCE | _MIXED)
+    low, high, own = part.low, part.high, atom.flags & (_PREFERENCE | MIXED)
+    flags, parts = _combined(part.prefers, atom.flags), _times(atom, low, high)
+    if part.reference:
+        return replace(atom, flags=flags)
     if low == high == 1 and (not part.prefers or own in (0, part.prefers)):
-        return replace(atom, text=_times(atom.text, 1, 1))
-    flags, text = _combined(part.prefers, atom.flags), _times(atom.text, low, high)
-    if not atom.flags & _GROUP:
-        return Tree("", text, flags)
-    if low > 0:  # only the last repetition counts, so that the others are one part without groups
-        others = _times(atom.text, low - 1, None if high is None else high - 1)
-        return Tree(".", text, flags, (Tree("", others, flags & _PREFERENCE), atom))
-    return Tree("*", text, flags, (atom,), high=high)
+        return atom
+    if not atom.flags & (_GROUP | _REFERENCE):
+        return Tree("", parts, flags)
+    if low > 0 and not atom.flags & _REFERENCE:
+        # Only the last repetition counts, so the others are one part without groups.
+        others = _times(atom, low - 1, None if high is None else high - 1)
+        return Tree(".", parts, flags, (Tree("", others, flags & _PREFERENCE), atom))
+    return Tree("*", parts, flags, (atom,), quantified=part)
+
+
+@lru_cache(maxsize=512)
+def _single(atom: str) -> Backtracking:
+    """The matcher of one character or one constraint."""
+    return Backtracking(atom)
 
 
 class Dissection:
-    """One expression, ready to take its matches apart."""
+    """Takes one match apart. Its methods raise 54001 after `STEPS_MAX` steps."""
 
-    def __init__(self, branches: Branches, groups: int, flags: int) -> None:
-        """Raises re2.error when RE2 does not know all that is in the expression."""
-        self._tree = tree_of(branches)
-        self._groups = groups
-        self._flags = flags
-        linear(self._tree.text, flags)  # what knows the whole knows its parts
+    def __init__(self, subject: Subject, groups: int) -> None:
+        self._subject = subject
+        self._spans: list[Span] = [_UNSET] * (groups + 1)
+        self._steps = 0
 
-    def match(self, subject: Subject, begin: int, end: int) -> Match:
-        """The match between two characters, with its groups. Raises: 54001."""
-        low, high = subject.byte(begin), subject.byte(end)
-        if high - low > DISSECTED_MAX:
-            raise QueryError(
-                "regular expression is too complex",
-                "54001",
-                hint=f"Groups are looked for in matches of up to {DISSECTED_MAX} bytes.",
-            )
-        spans: list[Span] = [(low, high), *[(-1, -1)] * self._groups]
-        self._dissect(self._tree, subject, low, high, spans)
-        return Match(subject.text, [(subject.character(first), subject.character(last)) for first, last in spans])
+    def spans(self, tree: Tree, begin: int, end: int) -> list[Span] | None:
+        """The match between two places, and its groups; None if its backreferences do not hold."""
+        return [(begin, end), *self._spans[1:]] if self._holds(tree, begin, end) else None
 
-    def _dissect(self, tree: Tree, subject: Subject, begin: int, end: int, spans: list[Span]) -> None:
+    def _holds(self, tree: Tree, begin: int, end: int) -> bool:
+        """Set the groups of a part that fits between two places, unless its backreferences do not hold there."""
+        if not tree.flags & (_GROUP | _REFERENCE):
+            return True
+        before = self._spans.copy()
+        if not self._divided(tree, begin, end):
+            self._spans = before
+            return False
         if tree.group:
-            spans[tree.group] = (begin, end)
-        if not tree.flags & _GROUP:
-            return
-        if tree.kind == ".":
-            left, right = tree.children
-            middle = next(
-                place for place in self._ends(left, subject, begin, end) if self._fits(right, subject, place, end)
-            )
-            self._dissect(left, subject, begin, middle, spans)
-            self._dissect(right, subject, middle, end, spans)
-        elif tree.kind == "|":
-            self._dissect(
-                next(b for b in tree.children if self._fits(b, subject, begin, end)), subject, begin, end, spans
-            )
-        elif tree.kind == "*":
-            (atom,) = tree.children
-            if begin < end:
-                self._dissect(atom, subject, self._last_begin(tree, subject, begin, end), end, spans)
-            elif not atom.flags & SHORTER and self._fits(atom, subject, begin, end):
-                self._dissect(atom, subject, begin, end, spans)  # rather once than not at all
+            self._spans[tree.group] = (begin, end)
+        return True
 
-    def _fits(self, tree: Tree, subject: Subject, begin: int, end: int) -> bool:
-        return linear(tree.text, self._flags).fits(subject, begin, end)
+    def _divided(self, tree: Tree, begin: int, end: int) -> bool:
+        match tree.kind:
+            case ".":
+                left, right = tree.children
+                before = self._spans
+                for middle in self.ends(left, begin, end):
+                    self._spans = before.copy()
+                    fits = self._fits(right, middle, end)
+                    if fits and self._holds(left, begin, middle) and self._holds(right, middle, end):
+                        return True
+                return False
+            case "|":
+                return any(self._fits(one, begin, end) and self._holds(one, begin, end) for one in tree.children)
+            case "*":
+                return self._repeats(tree, begin, end)
+            case "\\":
+                return self._is_copy(tree.quantified, begin, end)
+        return True
 
-    def _ends(self, tree: Tree, subject: Subject, begin: int, end: int) -> Iterator[int]:
-        """Where a part that begins at a place may end, what it prefers first."""
-        matcher = linear(tree.text, self._flags)
-        if tree.flags & SHORTER:
-            yield from (place for place in range(begin, end + 1) if matcher.fits(subject, begin, place))
-            return
-        place: int | None = end
-        while place is not None and place >= begin:
-            place = matcher.longest(subject, begin, place)
-            if place is not None:
-                yield place
-                place -= 1
+    def _is_copy(self, reference: Part, begin: int, end: int) -> bool:
+        first, last = self._spans[reference.reference]
+        if first == last:
+            return first >= 0 and begin == end
+        count, rest = divmod(end - begin, last - first)
+        if rest or count < reference.low or (reference.high is not None and count > reference.high):
+            return False
+        text, size = self._subject.text, last - first
+        # Copies in a row are equal to themselves, shifted by one copy.
+        return not count or (
+            text.startswith(copies.cut(text, first, last), begin)
+            and text.startswith(copies.cut(text, begin, end - size), begin + size)
+        )
 
-    def _last_begin(self, tree: Tree, subject: Subject, begin: int, end: int) -> int:
-        """Where the last repetition begins: each one before takes what it prefers and leaves a rest that fits."""
+    def _repeats(self, tree: Tree, begin: int, end: int) -> bool:
+        """Each repetition takes what it prefers and leaves a rest that fits. The groups are those of the last one."""
         (atom,) = tree.children
+        low, high, before = tree.quantified.low, tree.quantified.high, self._spans
+        if begin == end:
+            once = (low > 0 or not atom.flags & SHORTER) and self._fits(atom, begin, end)  # rather than not at all
+            return (once and self._holds(atom, begin, end)) or low == 0
         tried: set[tuple[int, int]] = set()
-        begins, open_ends = [begin], [self._ends(atom, subject, begin, end)]
-        while True:
-            place = next(open_ends[-1], None)
-            if place == end:
-                return begins[-1]
+        begins, open_ends = [begin], [self.ends(atom, begin, end)]
+        while begins:
+            place, count = next(open_ends[-1], None), len(begins)
             if place is None:
                 open_ends.pop()
                 begins.pop()
                 continue
-            # With an upper bound it matters how many repetitions are left.
-            state = (place, 0 if tree.high is None else len(begins))
-            if place > begins[-1] and state not in tried and (tree.high is None or len(begins) < tree.high):
-                tried.add(state)
-                begins.append(place)
-                open_ends.append(self._ends(atom, subject, place, end))
+            done = place == end and count >= low
+            # With bounds it matters how many repetitions there have been.
+            state = (place, min(count, low) if high is None else count)
+            moves = place > begins[-1] or count < low
+            if not done and (not moves or state in tried or count == high):
+                continue
+            self._spans = before.copy()
+            if (done or atom.flags & _REFERENCE) and not self._holds(atom, begins[-1], place):
+                continue
+            if done:
+                return True
+            tried.add(state)
+            begins.append(place)
+            open_ends.append(self.ends(atom, place, end))
+        return False
+
+    # ---------------------------------------------------------------- where a part matches
+
+    def _spend(self, steps: int) -> None:
+        self._steps += steps
+        if self._steps > STEPS_MAX:
+            raise too_complex()
+
+    def _fits(self, tree: Tree, begin: int, end: int) -> bool:
+        self._spend(1)
+        if tree.linear is None:
+            return end in self._reached(tree.parts, {begin}, end)
+        return tree.linear.fits(self._subject, begin, end)
+
+    def ends(self, tree: Tree, begin: int, limit: int) -> Iterator[int]:
+        """Where a part that begins at a place may end, what it prefers first."""
+        if tree.linear is None:
+            yield from sorted(self._reached(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
+            return
+        place = tree.linear.longest(self._subject, begin, limit)
+        if tree.flags & SHORTER:
+            for end in range(begin, place + 1):
+                self._spend((end - begin) // _CHARACTERS_A_STEP)
+                if self._fits(tree, begin, end):
+                    yield end
+            return
+        while place >= begin:
+            self._spend(1 + (place - begin) // _CHARACTERS_A_STEP)
+            yield place
+            place = tree.linear.longest(self._subject, begin, place - 1) if place > begin else -1
+
+    def _reached(self, parts: tuple[Part, ...], places: set[int], limit: int) -> set[int]:
+        """Where parts in a row may end that begin at some places.
+
+        This follows all ways at once, for parts that RE2 does not know. `regex` cannot be told where a match has to end
+        without losing sight of the text behind.
+        """
+        for part in parts:
+            for _ in range(part.low):
+                places = self._after(part, places, limit)
+            newest, places, count = places, set(places), part.low
+            while newest and count != part.high:
+                newest = self._after(part, newest, limit) - places
+                places |= newest
+                count += 1
+        return places
+
+    def _after(self, part: Part, places: set[int], limit: int) -> set[int]:
+        """Where an atom may end that begins at some places."""
+        self._spend(1 + len(places))
+        if part.branches:
+            return set().union(*(self._reached(branch, places, limit) for branch in part.branches))
+        ends = (_single(part.text).end_from(self._subject.text, place) for place in places)
+        return {end for end in ends if 0 <= end <= limit}

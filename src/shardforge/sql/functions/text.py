@@ -10,10 +10,9 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, AnyStr
 
-from shardforge import copies
+from shardforge import copies, letters
 from shardforge.copies import PIECE, SMALL, STRETCH
 from shardforge.errors import QueryError
-from shardforge.keys import folded
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.strings import (
     bpchar_coercion,
@@ -45,39 +44,26 @@ def text_array(values: list[str | None] | list[str]) -> Array:
 # ---------------------------------------------------------------- case, length, order
 
 
-@implements("upper")
-def upper(text: str) -> str:
-    """Upper case, character by character: one that would become two stays."""
-    if len(text) > STRETCH:
-        return copies.changed(text, upper)
-    if text.isascii():
-        return text.upper()
-    whole = text.upper()
-    if len(whole) == len(text):
-        return whole
-    return "".join([changed if len(changed := c.upper()) == 1 else c for c in text])
-
-
-implements("lower")(folded)
-
-_WORD = re.compile(r"[^\W_]+")
+implements("upper")(letters.upper)
+implements("lower")(letters.lower)
 
 
 @implements("initcap")
 def initcap(text: str) -> str:
     """The first letter of each word (letters and digits) in upper case, the others in lower."""
+    words = letters.runs_of("alnum")
     if len(text) <= STRETCH:
-        return _WORD.sub(_capitalized, text)
+        return words.sub(_capitalized, text)
     # Each piece is read with the character before it, which says whether it begins amid a word.
     return copies.grown(
-        _WORD.sub(_capitalized, (text[at - 1] if at else " ") + piece)[1:]
+        words.sub(_capitalized, (text[at - 1] if at else " ") + piece)[1:]
         for at, piece in zip(range(0, len(text), STRETCH), copies.slices(text, STRETCH), strict=True)
     )
 
 
 def _capitalized(word: re.Match[str]) -> str:
     breathe()
-    return upper(word[0][0]) + folded(word[0][1:])
+    return letters.upper(word[0][0]) + letters.lower(word[0][1:])
 
 
 @implements("textoctetlen", "bpcharoctetlen")

@@ -14,7 +14,7 @@ from typing import Any
 from shardforge import copies
 from shardforge.copies import STRETCH
 from shardforge.errors import QueryError, abridged
-from shardforge.keys import folded
+from shardforge.letters import folded
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements

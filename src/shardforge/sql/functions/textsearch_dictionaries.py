@@ -15,7 +15,7 @@ from importlib import import_module
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.keys import folded
+from shardforge.letters import folded
 from shardforge.sql.functions.fuzzystrmatch import unaccent
 from shardforge.sql.pgdata import stop_words
 from shardforge.turns import on_thread

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import regex
 
-from shardforge import copies
+from shardforge import copies, letters
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.turns import on_thread
 
@@ -168,6 +168,13 @@ def _whole_match(pattern: re.Pattern[str], text: str, at: int) -> re.Match[str]:
 
 def tokens(text: str) -> Iterator[Token]:
     """The tokens of a text in order; parts of one follow it."""
+    if letters.interpreter_agrees(text):
+        return _tokens(text)
+    found = _tokens(letters.without_newer(text))
+    return (token._replace(text=copies.cut(text, token.start, token.end)) for token in found)
+
+
+def _tokens(text: str) -> Iterator[Token]:
     at, hidden, comments = 0, False, True
     while at < len(text):
         for found in _matches(_pattern(hidden=hidden, comments=comments), text, at):

@@ -14,7 +14,7 @@ from typing import Any, Final
 from shardforge import copies
 from shardforge.chunks import frozen
 from shardforge.errors import QueryError
-from shardforge.keys import folded
+from shardforge.letters import folded, without_newer
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
@@ -33,7 +33,7 @@ _LIMITS: Final = {
 
 def words_of(text: str) -> Iterator[str]:
     """The words of a text, without regard to case."""
-    text, end = folded(text), 0
+    text, end = without_newer(folded(text)), 0
     if len(text) <= copies.SMALL:
         yield from each(_WORD.findall(text))
         return
@@ -64,7 +64,7 @@ def trigrams(text: str) -> frozenset[str]:
 
 def fixed_words(pattern: str) -> Iterator[tuple[str, bool, bool]]:
     """The words in a LIKE pattern, each with whether it surely begins, and ends, there."""
-    escaped = [(char, wild) for char, wild in _characters(folded(pattern))]
+    escaped = [(char, wild) for char, wild in _characters(without_newer(folded(pattern)))]
     text = "".join("\0" if wild else char for char, wild in escaped)
     for found in _WORD.finditer(text):
         start, end = found.span()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardforge.keys import folded
+from shardforge.letters import folded
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender

@@ -16,6 +16,8 @@ from shardforge.chunks import Pile, frozen, in_a_row
 from shardforge.errors import QueryError, abridged
 from shardforge.json_texts import json_string as quote
 from shardforge.sql.types.long_numbers import DIGITS_MAX
+from shardforge.sql.types.regex_options import xquery_options
+from shardforge.sql.types.regex_parser import parse_regex
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.turns import breathe
 
@@ -289,6 +291,7 @@ class _Parser:
         if "x" in flags and "q" not in flags:
             raise QueryError('XQuery "x" flag (expanded regular expressions) is not implemented', "0A000")
         ordered = "".join(flag for flag in "ismxq" if flag in flags)
+        parse_regex(pattern, xquery_options(ordered))
         return PathNode("like_regex", (left,), (pattern, ordered))
 
     def grouped_predicate(self) -> PathNode:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.letters import without_newer
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -33,7 +34,7 @@ _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
 
 def parse_path(text: str) -> str:
     """`Top.Science`; the empty path has no labels. Raises: 42601."""
-    at = 0 if text.startswith(".") else copies.run_end(_PATH, text, 0)
+    at = 0 if text.startswith(".") else copies.run_end(_PATH, without_newer(text), 0)
     if 0 <= (empty_label := copies.find(text, "..")) < at:
         at = empty_label
     elif text.endswith(".", 0, at):

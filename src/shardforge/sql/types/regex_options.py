@@ -58,3 +58,9 @@ class Flags:
                     raise unsupported(f'regular expression option "{letter}"')
                 case _:
                     raise QueryError(f'invalid regular expression option: "{letter}"', "22023")
+
+
+def xquery_options(flags: str) -> str:
+    """The option letters for the flags of jsonpath's LIKE_REGEX, which are XQuery's."""
+    lines = ("w" if "m" in flags else "s") if "s" in flags else ("n" if "m" in flags else "p")
+    return lines + "".join(flag for flag in "iq" if flag in flags)

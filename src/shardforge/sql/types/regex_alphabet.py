@@ -1,0 +1,111 @@
+"""The alphabet in which a regular expression is written for the matchers, and in which they see the text.
+
+`\\w` has 761 runs of code points. Written out, each use costs milliseconds to compile, and RE2 refuses `\\w{1,255}`.
+So an expression with classes gets another alphabet: the characters beyond ASCII are renumbered such that those of the
+same classes are neighbours. Every class is then a few runs. The renumbering is one to one, so places, equality and
+backreferences stay as they are, and a text of ASCII needs no translation.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from functools import cache, cached_property
+from itertools import pairwise, takewhile
+from typing import Final
+
+from shardforge import copies, letters
+from shardforge.letters import CODE_MAX, Ranges
+from shardforge.turns import breathe
+
+_BEYOND_ASCII: Final = 0x80
+_SURROGATES: Final = range(0xD800, 0xE000)
+
+
+class Alphabet:
+    """Unicode's own order."""
+
+    def text(self, text: str) -> str:
+        """A text in this alphabet."""
+        return text
+
+    def run(self, low: int, high: int) -> Ranges:
+        """The characters from one to another, in this alphabet."""
+        return ((low, high),)
+
+    def members_of(self, name: str) -> Ranges:
+        """The characters of a class, in this alphabet."""
+        return letters.members_of(name)
+
+
+class _ByClass(Alphabet):
+    """The characters of a *kind*, which are in the same classes, follow each other in Unicode's order."""
+
+    def __init__(self) -> None:
+        classes = {name: _edges(letters.members_of(name)) for name in sorted(letters.CLASSES)}
+        edges = {_BEYOND_ASCII, _SURROGATES.start, _SURROGATES.stop, CODE_MAX + 1}.union(*classes.values())
+        kinds: defaultdict[tuple[str, ...], list[range]] = defaultdict(list)
+        for start, stop in pairwise(sorted(edge for edge in edges if edge >= _BEYOND_ASCII)):
+            if start not in _SURROGATES:
+                kind = tuple(name for name, own in classes.items() if bisect_right(own, start) % 2)
+                kinds[kind].append(range(start, stop))
+                breathe()
+        self._kinds: dict[tuple[str, ...], list[tuple[range, int]]] = defaultdict(list)
+        """The runs of each kind, each with the new number of its first character."""
+        number = _BEYOND_ASCII
+        for kind, runs in kinds.items():
+            for run in runs:
+                # The new numbers step over the surrogates too.
+                room = _SURROGATES.start - number if number <= _SURROGATES.start else len(run)
+                for piece in filter(None, (run[:room], run[room:])):
+                    number = _SURROGATES.stop if number == _SURROGATES.start else number
+                    self._kinds[kind].append((piece, number))
+                    number += len(piece)
+
+    @cached_property
+    def _table(self) -> array[int]:
+        table = array("I", range(_BEYOND_ASCII)) + array("I", [_SURROGATES.start]) * (CODE_MAX + 1 - _BEYOND_ASCII)
+        for runs in self._kinds.values():
+            for run, number in runs:
+                for at in range(0, len(run), copies.STRETCH):
+                    size = min(copies.STRETCH, len(run) - at)
+                    table[run[at] : run[at] + size] = array("I", range(number + at, number + at + size))
+                    breathe()
+        return table
+
+    def text(self, text: str) -> str:
+        """See `Alphabet`."""
+        return text if text.isascii() else copies.changed(text, lambda piece: piece.translate(self._table))
+
+    def run(self, low: int, high: int) -> Ranges:
+        """See `Alphabet`."""
+        found = [(low, min(high, _BEYOND_ASCII - 1))] if low < _BEYOND_ASCII else []
+        for runs in self._kinds.values() if high >= _BEYOND_ASCII else ():
+            first = bisect_right(runs, low, key=lambda item: item[0][-1] + 1)
+            last = bisect_left(runs, high + 1, key=lambda item: item[0].start) - 1
+            if first <= last:
+                (head, begin), (tail, end) = runs[first], runs[last]
+                found.append((begin + max(low - head.start, 0), end + min(high, tail[-1]) - tail.start))
+        return tuple(found)
+
+    def members_of(self, name: str) -> Ranges:
+        """See `Alphabet`."""
+        own = takewhile(lambda run: run[0] < _BEYOND_ASCII, letters.members_of(name))
+        plain = [(low, min(high, _BEYOND_ASCII - 1)) for low, high in own]
+        kinds = [runs for kind, runs in self._kinds.items() if name in kind]
+        return letters.union(plain + [(runs[0][1], runs[-1][1] + len(runs[-1][0]) - 1) for runs in kinds])
+
+
+def _edges(members: Ranges) -> list[int]:
+    """Where a set begins and stops, in turn."""
+    return [edge for low, high in members for edge in (low, high + 1)]
+
+
+NATURAL: Final = Alphabet()
+
+
+@cache
+def by_class() -> Alphabet:
+    """The alphabet for expressions with classes of letters."""
+    return _ByClass()
