@@ -10,7 +10,7 @@ from shardforge.ids import TxnId
 from shardforge.txn.deadlock import choose_victim, find_cycle
 from shardforge.txn.locks import LockStrength, LockTable
 
-KS, S, NKU, U = LockStrength
+KS, S, NKU, FU, U = LockStrength
 A, B, C, D = (TxnId(number) for number in range(1, 5))
 ROW = b"row"
 
@@ -43,7 +43,9 @@ class Requests:
 def test_conflicts_are_postgresqls(held, wanted):
     table = LockTable()
     assert table.acquire(ROW, A, held)
-    assert table.acquire(ROW, B, wanted) is ((held, wanted) not in POSTGRES_CONFLICTS)
+    assert table.acquire(ROW, B, wanted) is (
+        (U if held is FU else held, U if wanted is FU else wanted) not in POSTGRES_CONFLICTS
+    )
 
 
 def test_a_holder_may_lock_again_and_more_strongly():

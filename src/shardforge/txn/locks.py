@@ -1,4 +1,4 @@
-"""Row locks of one shard's leader: four strengths, re-entrant, upgradable.
+"""Row locks of one shard's leader: PostgreSQL's four strengths, re-entrant, upgradable.
 
 The table answers at once (`acquire`) or queues a request (`enqueue`) whose `on_grant` is called when its
 turn comes; whoever waits makes the future. It knows nothing of time, deadlock or durability: timeouts are
@@ -25,20 +25,23 @@ from shardforge.turns import each
 
 
 class LockStrength(enum.IntEnum):
-    """The four row-lock strengths, weakest first; each conflicts with all that weaker ones do, and more."""
+    """The row-lock strengths, weakest first; each conflicts with all that weaker ones do."""
 
     KEY_SHARE = 0
     SHARE = 1
     NO_KEY_UPDATE = 2
-    UPDATE = 3
+    FOR_UPDATE = 3
+    """It conflicts as UPDATE does, but its holder has not deleted the row: an INSERT of the same key need not wait."""
+    UPDATE = 4
 
 
 # Indexed by [held][wanted]: PostgreSQL's conflict table.
-CONFLICTS: tuple[tuple[bool, bool, bool, bool], ...] = (
-    (False, False, False, True),
-    (False, False, True, True),
-    (False, True, True, True),
-    (True, True, True, True),
+CONFLICTS: tuple[tuple[bool, ...], ...] = (
+    (False, False, False, True, True),
+    (False, False, True, True, True),
+    (False, True, True, True, True),
+    (True, True, True, True, True),
+    (True, True, True, True, True),
 )
 
 Hold = tuple[TxnId, LockStrength]
@@ -60,11 +63,19 @@ class Waiter:
 class _Row:
     """A row with several holders or with waiters; the common single holder is a bare `Hold`."""
 
-    __slots__ = ("holders", "queue")
+    __slots__ = ("holders", "queue", "wanted")
 
     def __init__(self, hold: Hold) -> None:
         self.holders: dict[TxnId, LockStrength] = {hold[0]: hold[1]}
         self.queue: list[Waiter] = []
+        self.wanted = [0] * len(CONFLICTS)
+        """How many in the queue want each strength."""
+
+    def stops_all(self, blocked: Waiter) -> bool:
+        """Whether everybody in the queue conflicts with this waiter."""
+        return all(
+            conflicts or not count for conflicts, count in zip(CONFLICTS[blocked.strength], self.wanted, strict=True)
+        )
 
     def blocked_by_holders(self, txn: TxnId, strength: LockStrength) -> bool:
         return any(CONFLICTS[held][strength] for holder, held in self.holders.items() if holder != txn)
@@ -137,6 +148,7 @@ class LockTable:
             row.queue.insert(0, waiter)
         else:
             row.queue.append(waiter)
+        row.wanted[strength] += 1
         self.waiting += 1
         return waiter
 
@@ -147,6 +159,7 @@ class LockTable:
         row = self._rows.get(waiter.key)
         if isinstance(row, _Row) and waiter in row.queue:
             row.queue.remove(waiter)
+            row.wanted[waiter.strength] -= 1
             self.waiting -= 1
             self._grant(waiter.key, row)
 
@@ -195,15 +208,22 @@ class LockTable:
             elif row is not None:
                 yield key, row[0], row[1], True
 
-    def blockers(self, waiter: Waiter) -> Iterator[TxnId]:
-        """Those the waiter waits for: conflicting holders, and conflicting waiters before it."""
+    def blockers(self, waiter: Waiter, *, every: bool = True) -> Iterator[TxnId]:
+        """Those the waiter waits for: conflicting holders, and conflicting waiters before it.
+
+        Unless `every` one is wanted, it leaves out waiters through whom a search for deadlocks finds nobody new.
+        """
         row = self._rows.get(waiter.key)
         if waiter.granted or not isinstance(row, _Row):
             return
         for holder, held in row.holders.items():
-            if holder != waiter.txn and CONFLICTS[held][waiter.strength]:
+            if holder == waiter.txn:
+                continue
+            if CONFLICTS[held][waiter.strength]:
                 yield holder
-        for earlier in row.queue:
+            else:
+                every = True  # an earlier waiter may wait for this holder
+        for earlier in row.queue if every else ():
             if earlier is waiter:
                 return
             if earlier.txn != waiter.txn and CONFLICTS[earlier.strength][waiter.strength]:
@@ -217,12 +237,15 @@ class LockTable:
                 CONFLICTS[w.strength][waiter.strength] for w in still if w.txn != waiter.txn
             ):
                 still.append(waiter)
+                if row.stops_all(waiter):
+                    break  # a release costs no more beside a thousand waiters than beside ten
                 continue
             held = row.holders.get(waiter.txn)
             row.holders[waiter.txn] = waiter.strength if held is None else max(held, waiter.strength)
+            row.wanted[waiter.strength] -= 1
             waiter.granted = True
             granted.append(waiter)
-        row.queue = still
+        row.queue[: len(granted) + len(still)] = still
         self.waiting -= len(granted)
         if not still:
             if not row.holders:
@@ -239,6 +262,7 @@ class LockTable:
             if not isinstance(row, _Row):
                 continue
             assert row.holders or row.queue, f"an empty row is kept: {key!r}"
+            assert row.wanted == [sum(w.strength is one for w in row.queue) for one in LockStrength]
             holds = list(row.holders.items())
             for position, (_, held) in enumerate(holds):
                 assert not any(CONFLICTS[held][s] for _, s in holds[position + 1 :]), key

@@ -27,9 +27,11 @@ class WaitPolicy(enum.Enum):
     ERROR = "nowait"
     SKIP = "skip locked"
     PROPOSE = "propose"
-    """The key is for a row to come: see `proposed`."""
+    """The key is for a row to come: see `conditional_locks`."""
     NEW = "new"
     """The key is for a new row. A row that has it is given also where REPEATABLE READ does not see it."""
+    EXISTING = "existing"
+    """As BLOCK, but a key without a row is neither locked nor waited for."""
 
 
 class Locked:

@@ -24,10 +24,10 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 from shardforge.turns import breathe, bury, each
+from shardforge.txn.conditional_locks import lock_existing, lock_proposed, staying_row
 from shardforge.txn.loaded import Source
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.proposed import lock_proposed
 from shardforge.txn.reads import (
     Chunk,
     ReadSet,
@@ -303,13 +303,11 @@ class Transaction:
         if len(keys) >= _MANY:
             await self._coordinator.fetch(keys)
         if policy is WaitPolicy.PROPOSE:
-            result += [await lock_proposed(self, key, strength) for key in each(keys)]
+            result += [await lock_proposed(self, self._coordinator, key, strength) for key in each(keys)]
             return
         for key in each(keys):
             locked = self._lock_now(key, strength, policy)
-            if locked is None:
-                locked = await self._lock_in_turn(key, strength, policy)
-            result.append(locked)
+            result.append(await self._lock_in_turn(key, strength, policy) if locked is None else locked)
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Lock for writing what hardly any row has: keys of rows to come. What is stored under those that a row has.
@@ -337,11 +335,11 @@ class Transaction:
         found = await self.lock(left, strength, WaitPolicy.NEW) if left else ()
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
-    def lock_now(self, key: bytes, strength: LockStrength) -> Locked | None:
+    def lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
         """Lock one row as `lock` does; None when nothing was done because it takes `lock`."""
         if self.isolation is not Isolation.READ_COMMITTED:
             return None
-        return self._lock_now(key, strength, WaitPolicy.BLOCK)
+        return self._lock_now(key, strength, policy)
 
     def _lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         participant = self._coordinator.router.shard_of(key)
@@ -353,6 +351,10 @@ class Transaction:
         except (DamageError, LargeRowError):
             return None
         held = self.locks.get(key)
+        if policy is WaitPolicy.EXISTING and self.isolation is not Isolation.READ_COMMITTED:
+            return None  # its snapshot decides whether there is a row
+        if policy is WaitPolicy.EXISTING and held is None and newest[1] is None and key not in self.writes.values:
+            return Locked(key, granted=False, value=None, changed=False)
         if held is None or held.strength < strength:
             if held is not None and held.term != term:
                 return None
@@ -379,6 +381,12 @@ class Transaction:
 
     async def _lock_in_turn(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
         """Lock a row that others hold, or commit at this moment."""
+        if policy is WaitPolicy.EXISTING:
+            return await lock_existing(self, self._coordinator, key, strength)
+        if policy is WaitPolicy.NEW and (found := await staying_row(self, self._coordinator, key)):
+            if self.isolation is Isolation.SERIALIZABLE and self.snapshot < found[0]:
+                raise serialization_failure()
+            return Locked(key, granted=False, value=found[1], changed=False)
         newest = await self._newest_locked(key, strength, policy)
         if newest is None:
             return Locked(key, granted=False, value=None, changed=False)
@@ -541,7 +549,9 @@ class Transaction:
         while len(self.lock_log) > locks:
             breathe()
             key, before = self.lock_log.pop()
-            now = self.locks[key]
+            now = self.locks.get(key)
+            if now is None:
+                continue  # a statement has given the lock back
             if before is None:
                 now.participant.locks.release(key, self.id)
                 del self.locks[key]

@@ -86,13 +86,13 @@ class LockWaits:
             if victim == txn:
                 return
 
-    def blockers(self, txn: TxnId) -> Iterator[TxnId]:
-        """Whom the transaction waits for here; a session for its transaction."""
+    def blockers(self, txn: TxnId, *, every: bool = False) -> Iterator[TxnId]:
+        """Whom the transaction waits for here; a session for its transaction. `every`: see `LockTable.blockers`."""
         if txn < 0:
             current = self.sessions[txn]()
             return iter(() if current is None else (current,))
         wait = self._waits.get(txn)
-        return iter(()) if wait is None else wait.table.blockers(wait.waiter)
+        return iter(()) if wait is None else wait.table.blockers(wait.waiter, every=every)
 
     def _blockers(self, txn: TxnId) -> Iterator[TxnId]:
         yield from self.blockers(txn)

@@ -11,16 +11,17 @@ from typing import Any
 
 from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.point import Parameters
-from shardforge.txn.coordinator import LockStrength
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
 class FirstLock:
     """Of one statement."""
 
-    __slots__ = ("_key", "strength")
+    __slots__ = ("_key", "policy", "strength")
 
-    def __init__(self, strength: LockStrength, key: Callable[[Parameters], bytes | None]) -> None:
+    def __init__(self, strength: LockStrength, policy: WaitPolicy, key: Callable[[Parameters], bytes | None]) -> None:
         self.strength = strength
+        self.policy = policy
         self._key = key
 
     def key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:

@@ -27,7 +27,7 @@ from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
 from shardforge.sql.execute.target import Target
 from shardforge.sql.execute.triggers import INSERT
 from shardforge.sql.plan import nodes
-from shardforge.txn.coordinator import LockStrength
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -114,7 +114,7 @@ class RowMaker:
             row = pick((*source((), ctx), *missing))
             return None if any(row[place] is None for place in key) else row_key(row)
 
-        return FirstLock(LockStrength.UPDATE, key_of)
+        return FirstLock(LockStrength.UPDATE, WaitPolicy.NEW, key_of)
 
     async def _row_number(self, run: Run) -> int:
         numbers = run.exec.row_numbers

@@ -75,31 +75,42 @@ class _ByKey(OneRow):
         key = self._access.key((), ctx)
         if key is None:
             return 0
-        lock = transaction.lock_now(key, self._strength)
-        if lock is None:
-            return None
+        value: bytes | None = None
+        wanted = True
+        if self._filter is not None:  # a row that fails the condition must not be locked
+            newest = transaction.newest_now(key)
+            if newest is None:
+                return None
+            value = newest[1]
+            wanted = value is not None and bool(self._filter([self._reader.row(key, value)], ctx))
+        if wanted:
+            lock = transaction.lock_now(key, self._strength, WaitPolicy.EXISTING)
+            if lock is None or (self._filter is not None and lock.value != value):
+                return None
+            value = lock.value
         found = context.usage.of(self._used)
         found.scans += 1
-        if lock.value is None:
+        if value is None:
             return 0
         found.rows_read += 1
-        if not self._change(transaction, key, lock.value, ctx):
+        if not wanted:
             return 0
+        self._change(transaction, key, value, ctx)
         self._count(context.usage.of(self._table))
         return 1
 
     async def _wait(self, transaction: Transaction, ctx: Parameters) -> bool:
         """See `OneRow`: the row is locked when this returns."""
-        if transaction.isolation is not Isolation.READ_COMMITTED:
+        if transaction.isolation is not Isolation.READ_COMMITTED or self._filter is not None:
             return False
         key = self._access.key((), ctx)
         if key is not None:
-            await transaction.lock([key], self._strength, WaitPolicy.BLOCK)
+            await transaction.lock([key], self._strength, WaitPolicy.EXISTING)
         return True
 
     @abstractmethod
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> bool:
-        """Write the change of the locked row; False: it is not one that is to be changed."""
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
+        """Write the change of the locked row."""
 
     @abstractmethod
     def _count(self, counts: Counts) -> None:
@@ -125,15 +136,12 @@ class UpdateByKey(_ByKey):
         self._completed: Callable[[Row, Any], Row] = target.rules.completed
         self._encode: Callable[[Row], bytes] = target.writer.encode
 
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> bool:
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
         source = self._reader.row(key, value)
-        if self._filter is not None and not self._filter([source], ctx):
-            return False
         values: list[Any] = [source[place] for place in self._old]
         for offset, function in self._assignments:
             values[offset] = function(source, ctx)
         transaction.put(key, self._encode(self._completed(tuple(values), ctx)))
-        return True
 
     def _count(self, counts: Counts) -> None:
         counts.updated += 1
@@ -144,11 +152,8 @@ class DeleteByKey(_ByKey):
 
     __slots__ = ()
 
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> bool:
-        if self._filter is not None and not self._filter([self._reader.row(key, value)], ctx):
-            return False
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
         transaction.delete(key)
-        return True
 
     def _count(self, counts: Counts) -> None:
         counts.deleted += 1

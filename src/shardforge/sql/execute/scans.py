@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
-from shardforge.sql.execute.context import BATCH_ROWS, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.expressions import Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.operators import Batches, Operator
@@ -207,6 +207,12 @@ class TableScanOperator(Operator):
     def may_wait(self) -> bool:
         """Whether its condition may have to wait for something."""
         return self._test is not None
+
+    async def passing(self, rows: list[Row], run: Run) -> list[Row]:
+        """Those of the rows that pass its condition."""
+        if self._test is not None:
+            return await kept(self._test, rows, run)
+        return rows if self.filter is None else self.filter(rows, run)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         if self._constant is not None and not self._constant((), run):

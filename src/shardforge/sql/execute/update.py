@@ -60,9 +60,9 @@ class LockedSource:
     def first_lock(self) -> FirstLock | None:
         """The one row that there can be, where the parameters tell which."""
         scan = self.scan
-        if scan is None or not scan.access.single or scan.may_wait:
+        if scan is None or not scan.access.single or scan.filter is not None:
             return None
-        return FirstLock(self._strength, partial(scan.access.key, ()))
+        return FirstLock(self._strength, WaitPolicy.EXISTING, partial(scan.access.key, ()))
 
     async def rows(self, run: Run) -> list[tuple[bytes, Row]]:
         """(row key, source row). Raises: Restart when a row has changed since the snapshot."""
@@ -155,20 +155,29 @@ class LockedSource:
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
     async def _known(self, scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
-        """Lock first, then read what is there."""
+        """Lock the rows of the keys, and take their newest values. A row that fails the condition is only read."""
         keys = scan.access.keys((), run)
         if run.written:
             keys = [key for key in keys if key not in run.written]
         transaction, strength = run.transaction, self._strength
-        alone = transaction.lock_now(keys[0], strength) if len(keys) == 1 else None
-        held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.BLOCK)
+        passed: dict[bytes, bytes] = {}
+        if scan.filter is not None:
+            seen = zip(each(keys), await transaction.get_many(keys), strict=True)
+            passed = {
+                key: value
+                for key, value in seen
+                if value is not None and await scan.passing([scan.reader.row(key, value)], run)
+            }
+            keys = list(passed)
+        alone = transaction.lock_now(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
+        held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
         found: list[tuple[bytes, Row]] = Pile()
         for part in parts(held):
             for lock in part:
                 if lock.value is None:
                     continue
                 row = scan.reader.row(lock.key, lock.value)
-                if scan.filter is None or scan.filter([row], run):
+                if scan.filter is None or passed[lock.key] == lock.value or await scan.passing([row], run):
                     self._check_untouched((lock.key,), run)
                     found.append((lock.key, row))
         return found

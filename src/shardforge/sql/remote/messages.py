@@ -13,11 +13,15 @@ import msgspec
 
 from shardforge.copies import PIECE
 from shardforge.sql.session.belongings import Belongings, Claim
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 Encoded: TypeAlias = bytes | memoryview
 
 STALE: Final = b""
 """The answer to a step that cannot be taken: the catalog, or the transaction, is not what the asker thinks."""
+
+_STRENGTHS: Final = tuple(LockStrength)
+_POLICIES: Final = {policy.value: policy for policy in WaitPolicy}
 
 FIRST: Final = 1
 """A statement begins with the step."""
@@ -60,6 +64,24 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, tag=5):
     policy: str
     new: bool = False
     """Whether the policy is `WaitPolicy.NEW`. An older leader knows no such name, and skips this field."""
+    existing: bool = False
+    """The same for `WaitPolicy.EXISTING`."""
+    only_locks: bool = False
+    """Whether a strength of 3 is FOR_UPDATE. An older node means UPDATE by it."""
+
+    @staticmethod
+    def of(keys: Sequence[bytes], strength: LockStrength, policy: WaitPolicy) -> Lock:
+        """The request in words that every version understands."""
+        new, existing = policy is WaitPolicy.NEW, policy is WaitPolicy.EXISTING
+        name = (WaitPolicy.BLOCK if new or existing else policy).value
+        return Lock(keys, min(strength.value, 3), name, new, existing, strength is LockStrength.FOR_UPDATE)
+
+    def meaning(self) -> tuple[LockStrength, WaitPolicy]:
+        """The arguments of `of`."""
+        strength = LockStrength.UPDATE if self.strength == 3 and not self.only_locks else _STRENGTHS[self.strength]
+        return strength, WaitPolicy.NEW if self.new else WaitPolicy.EXISTING if self.existing else _POLICIES[
+            self.policy
+        ]
 
 
 class Draw(msgspec.Struct, frozen=True, array_like=True, tag=6):

@@ -50,14 +50,12 @@ from shardforge.sql.session.belongings import NOTHING, Belongings, belongings_of
 from shardforge.sql.session.cursors import settle, unsettled
 from shardforge.sql.session.session import Session
 from shardforge.turns import in_turns, paced
-from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.coordinator import WaitPolicy
 from shardforge.txn.writes import WriteBuffer
 
 PAGE_ROWS: Final = 1024
 """A page of a scan has so many rows at least, unless there are fewer or they are large."""
 
-_STRENGTHS: Final = tuple(LockStrength)
-_POLICIES: Final = {policy.value: policy for policy in WaitPolicy}
 _MODES: Final = (None, *TableLockMode)
 _OF_LOST_LEADERSHIP: Final = ("40001", "40003", "57P03")
 
@@ -207,7 +205,8 @@ class TransactionService:
             transaction.begin_statement()
             if transaction.writes.large or not self._lock_tables_now(step.tables) or not self._is_bound_now(step):
                 return None
-            lock = transaction.lock_now(request.keys[0], _STRENGTHS[request.strength])
+            strength, policy = request.meaning()
+            lock = transaction.lock_now(request.keys[0], strength, policy)
         except DatabaseError:
             return None  # it is raised again, and the statement fails then
         if lock is None or (lock.value is not None and len(lock.value) > PIECE):
@@ -398,9 +397,8 @@ class TransactionService:
     async def _asked(self, request: messages.Request) -> bytes:
         transaction = self._session.transaction()
         if isinstance(request, Lock):
-            strength, keys = _STRENGTHS[request.strength], request.keys
-            alone = transaction.lock_now(keys[0], strength) if _is_plain(request) else None
-            policy = WaitPolicy.NEW if request.new else _POLICIES[request.policy]
+            (strength, policy), keys = request.meaning(), request.keys
+            alone = transaction.lock_now(keys[0], strength, policy) if _is_plain(request) else None
             held = [alone] if alone else await transaction.lock(keys, strength, policy)
             size = _size([lock.value for lock in held])
             return _encoded([(lock.granted, lock.changed, lock.value) for lock in held], size)
@@ -478,7 +476,7 @@ def _encoded(answer: object, size: int) -> bytes:
 
 def _is_plain(request: Lock) -> bool:
     """Whether one row is to be locked, as strongly as is asked. A key that is proposed may need a stronger lock."""
-    return len(request.keys) == 1 and _POLICIES[request.policy] is not WaitPolicy.PROPOSE
+    return len(request.keys) == 1 and request.policy != WaitPolicy.PROPOSE.value
 
 
 def _is_open(session: Session) -> bool:

@@ -38,7 +38,7 @@ from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings import Settings
 from shardforge.turns import in_turns
-from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
+from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.writes import WriteMemory
 
@@ -369,7 +369,7 @@ class RemoteSession(Session):
         if len(keys) > 1:
             transaction.begin_statement()
             transaction.use(prepared.locks)
-            await transaction.lock(list(keys), first.strength, WaitPolicy.BLOCK)
+            await transaction.lock(list(keys), first.strength, first.policy)
 
     def _lock_tables_now(self, prepared: Prepared) -> bool:
         """Whether the transaction has locked the statement's tables before."""

@@ -406,9 +406,7 @@ class RemoteTransaction(Transaction):
             proposes, strength, policy = False, LockStrength.UPDATE, WaitPolicy.BLOCK
         own, held = self.writes.values, self._held
         self.changes = True
-        new = policy is WaitPolicy.NEW
-        asked = Lock(keys, strength.value, (WaitPolicy.BLOCK if new else policy).value, new)
-        rows: messages.Rows = await self._ask(asked, ROWS_DECODER)
+        rows: messages.Rows = await self._ask(Lock.of(keys, strength, policy), ROWS_DECODER)
         if len(keys) <= LOCKED_MAX:
             if len(held) + len(keys) > LOCKED_MAX:
                 held.clear()
@@ -427,7 +425,7 @@ class RemoteTransaction(Transaction):
         found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
-    def lock_now(self, key: bytes, strength: LockStrength) -> Locked | None:
+    def lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
         """A row that it has locked before, so or more strongly; None for another: the leader has to be asked.
 
         It is asked also where it has to lock a table first.

@@ -54,7 +54,7 @@ def blocking_pids(instance: Instance, pid: int) -> list[int]:
     transaction = session.open_transaction
     if transaction is not None:
         pids = _sessions(instance)
-        for blocker in instance.store.coordinator.waits.blockers(transaction.id):
+        for blocker in instance.store.coordinator.waits.blockers(transaction.id, every=True):
             found.add(-blocker if blocker < 0 else pids.get(blocker, 0))  # as PostgreSQL: 0 where no session is left
     return sorted(found)
 
@@ -127,7 +127,7 @@ def _row(lock: RowLock, names: dict[int, str]) -> dict[str, Any]:
         "key": lock.key,
         "pid": lock.pid,
         "transaction": lock.transaction,
-        "mode": LockStrength(lock.strength).name.lower().replace("_", " "),
+        "mode": LockStrength(lock.strength).name.lower().removeprefix("for_").replace("_", " "),
         "granted": lock.granted,
     }
 
