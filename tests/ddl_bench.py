@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from shardforge.adapters.clock import SystemClock
@@ -57,7 +58,7 @@ class Bench:
         self.workers = None
         self.catalog = store.current(database)
         self.notices: list[str] = []
-        self.in_block = self.in_body = False
+        self.in_block = self.in_body = self.restricted = False
         self.transaction: Any = None
         self.execution = Evaluation(self)
 
@@ -70,6 +71,9 @@ class Bench:
 
     async def locked(self, oid: int, use: Any) -> None:
         await use(self.find(oid))
+
+    def as_owner(self, table: Any) -> AbstractContextManager[None]:
+        return nullcontext()  # there is one role
 
     async def sessions_left(self, database: str) -> int:
         return 0

@@ -171,7 +171,10 @@ COMPOSITE_OIDS: Final = range(1 << 28, 1 << 29)
 """Types with these oids are composite types (even) and the arrays over them (odd). A value says which fields it has."""
 
 ROW_OIDS: Final = range(1 << 27, 1 << 28)
-"""Types with these oids are the row types of tables and views (even) and the arrays over them (odd). None is stored."""
+"""Types with these oids are the row types of tables and views (even) and the arrays over them (odd)."""
+
+RECORD_OIDS: Final = range(ROW_OIDS.start, COMPOSITE_OIDS.stop)
+"""Both of these. Their values are stored alike."""
 
 RANGE_OIDS: Final = range(1 << 31, 1 << 32)
 """Types with these oids are range types that users have made, and what belongs to them. From the highest bit on: a one,
@@ -203,12 +206,12 @@ def element_of(oid: int) -> int:
     """The element type of an array type that can be stored, else 0."""
     if oid in ELEMENT_OF:
         return ELEMENT_OF[oid]
-    return oid - 1 if oid % 2 and (oid >= ENUM_OIDS.start or oid in COMPOSITE_OIDS) else 0
+    return oid - 1 if oid % 2 and (oid >= ENUM_OIDS.start or oid in RECORD_OIDS) else 0
 
 
 def is_composite(oid: int) -> bool:
-    """Whether it is a composite type that users have made."""
-    return oid in COMPOSITE_OIDS and oid % 2 == 0
+    """Whether it is a composite type that users have made, or the row type of one of their tables or views."""
+    return oid in RECORD_OIDS and oid % 2 == 0
 
 
 def subtype_of(oid: int) -> int:

@@ -18,6 +18,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     PUBLIC_SCHEMA,
     SUPERUSER,
+    Column,
     CompositeType,
     Database,
     Domain,
@@ -31,6 +32,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     UserType,
     View,
+    fields_of,
 )
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
@@ -39,7 +41,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.typenames import types_below, types_of
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import RECORD_OIDS, ROW_OIDS
 
 CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
 """Where the rows are that a plan is made from."""
@@ -143,7 +145,7 @@ class Planner:
                 position = self._contents.positions.get(found.storage_id or found.id)
                 if position is not None:
                     positions[numbers.of(found.id)] = position
-        types = {old: new for old, new in self._oids.items() if old >= COMPOSITE_OIDS.start}
+        types = {old: new for old, new in self._oids.items() if old >= RECORD_OIDS.start}
         return Plan(tuple(rows), tuple(tables), positions, tuple(self._notices), types)
 
     async def _make(self, database: int, found: Descriptor) -> None:
@@ -249,6 +251,9 @@ class Planner:
             if not names.has_type(oid):
                 raise QueryError(f'the table needs extension "{extension_of(oid)}"', "42704")
             return
+        if oid in ROW_OIDS:
+            self._row_type(oid, objects, names)
+            return
         found = next(known for known in objects if isinstance(known, UserType | NamedObject) and known.id == oid)
         if isinstance(found, NamedObject):
             await self._object(database, found, objects, names)
@@ -263,6 +268,15 @@ class Planner:
         if name != found.name:
             self._notices.append(f'type "{found.name}" has changed: the column\'s is restored as "{name}"')
         await self._make(database, replace(found, name=name))
+
+    def _row_type(self, oid: int, objects: list[Object], names: _Names) -> None:
+        """Take the row type of a living table, which must still have its columns. Raises: 42704."""
+        old = next(known for known in objects if isinstance(known, Table | View) and known.type_oid == oid)
+        known = names.relation(old)
+        if known is None or [_field(one) for one in fields_of(old)] != [_field(one) for one in fields_of(known)]:
+            message = f'the table needs the row type of "{old.name}" as it was then'
+            raise QueryError(message, "42704", hint="Restore the whole database under another name.")
+        self._oids[oid] = known.type_oid
 
     async def _object(self, database: int, found: NamedObject, objects: list[Object], names: _Names) -> None:
         """The living configuration or dictionary, if it is the same; else one beside it."""
@@ -317,6 +331,10 @@ class Planner:
                 await self._make(database, replace(sequence, owned_by=None))
 
 
+def _field(column: Column) -> tuple[str, int, int]:
+    return column.name, column.type_oid, column.typmod
+
+
 class _Names:
     """Names in a living database, for objects of a backup."""
 
@@ -359,6 +377,12 @@ class _Names:
         """The living type of the same name."""
         known = self._schema(old.schema_id)
         return None if known is None else self._inside.type_in(known, old.name)
+
+    def relation(self, old: Table | View) -> Table | View | None:
+        """The living table or view with the name of one in the backup."""
+        schema = self._schema(old.schema_id)
+        found = None if schema is None else self._inside.relation_in(schema, old.name)
+        return found if isinstance(found, Table | View) else None
 
     def has_type(self, oid: int) -> bool:
         """Whether the living database has the extension of a type."""

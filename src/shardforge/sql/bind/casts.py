@@ -46,7 +46,7 @@ from shardforge.sql.types.registry import (
     output_function,
     type_by_oid,
 )
-from shardforge.storedtypes import RANGE_OIDS, element_of, range_of, subtype_of
+from shardforge.storedtypes import RANGE_OIDS, ROW_OIDS, element_of, range_of, subtype_of
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
@@ -76,10 +76,9 @@ _SAME_AS_GIVEN = frozenset(
 def type_name(scope: Scope, oid: int, typmod: int | None = None) -> str:
     """The type's SQL name; row types of tables have their table's."""
     shown = format_type(oid, typmod)
-    if shown.startswith(UNNAMED):
-        relation = scope.shared.catalog.row_type(pathways.element_of(oid) or oid)
-        return shown if relation is None else shown.replace(UNNAMED, relation.name)
-    return shown
+    row = pathways.element_of(oid) or oid
+    relation = scope.shared.catalog.row_type(row) if row in ROW_OIDS or shown.startswith(UNNAMED) else None
+    return shown if relation is None else relation.name + "[]" * (row != oid)
 
 
 def array_over(scope: Scope, element: int, location: int | None) -> int:

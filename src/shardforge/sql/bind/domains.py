@@ -21,11 +21,11 @@ from shardforge.sql.bind.tree import (
     Placeholder,
 )
 from shardforge.sql.bind.walk import rewrite
-from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Sharding, Table, fields_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import RECORD_OIDS
 from shardforge.turns import breathe
 
 VALUE: Final = 1
@@ -50,8 +50,8 @@ def over_value(condition: Expression) -> Expression:
 def has_domains(catalog: CatalogSnapshot | None, oid: int) -> bool:
     """Whether a composite type, or the array over one, has a field of a domain at any depth."""
     breathe()
-    row = catalog.row_type(oid & ~1) if catalog is not None and oid in COMPOSITE_OIDS else None
-    return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in row.columns)
+    row = catalog.row_type(oid & ~1) if catalog is not None and oid in RECORD_OIDS else None
+    return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in fields_of(row))
 
 
 def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
@@ -64,7 +64,7 @@ def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
 def storable(shared: Shared, value: Expression, domain: int) -> Expression:
     """As `in_domains`. Any composite value must also have the fields that its type has now: it may be older than
     an ALTER TYPE."""
-    if value.type in COMPOSITE_OIDS:
+    if value.type in RECORD_OIDS:
         value = _field_checks(shared, value)
     return _domain_cast(shared, value, domain) if domain else value
 
@@ -77,10 +77,10 @@ def _field_checks(shared: Shared, value: Expression) -> Expression:
     assert row is not None, "a value's type exists while a statement is bound"
     checks = tuple(
         storable(shared, FieldSelect(Placeholder(value.type), place, field.type_oid, field.typmod), field.domain)
-        for place, field in enumerate(row.columns)
-        if field.domain or field.type_oid in COMPOSITE_OIDS
+        for place, field in enumerate(fields_of(row))
+        if field.domain or field.type_oid in RECORD_OIDS
     )
-    return FieldChecks(value, tuple(field.type_oid for field in row.columns), checks, value.type)
+    return FieldChecks(value, tuple(field.type_oid for field in fields_of(row)), checks, value.type)
 
 
 def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:

@@ -31,7 +31,7 @@ FOR_SUPERUSERS: Final = {
 """Catalog tables that others may not read."""
 
 
-def _reads_as_reader(view: View) -> bool:
+def reads_as_reader(view: View) -> bool:
     """Whether the view has security_invoker, which may be written in any way that a boolean is."""
     given = dict(option.split("=", 1) for option in view.options).get("security_invoker", "off").lower()
     return given == "on" or any(word.startswith(given) for word in ("true", "yes", "1"))
@@ -91,7 +91,7 @@ class Needs:
     def in_view(self, view: View) -> Iterator[None]:
         """What is noted meanwhile is for the owner of a view, unless it reads as its reader."""
         before = self.role
-        if not _reads_as_reader(view):
+        if not reads_as_reader(view):
             self.role = view.owner
         try:
             yield

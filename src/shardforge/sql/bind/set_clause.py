@@ -31,7 +31,7 @@ from shardforge.sql.bind.tree import (
     SubscriptAssignment,
 )
 from shardforge.sql.bind.view_targets import NOT_STORED
-from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.types import oids
 
 
@@ -237,7 +237,7 @@ def _field(scope: Scope, column: Column, step: Node, location: int | None) -> tu
     what = f'cannot assign to field "{name}" of column "{column.name}" because'
     if row is None:
         raise scope.shared.error(f"{what} its type {shown} is not a composite type", "42804", location)
-    for place, field in enumerate(row.columns):
+    for place, field in enumerate(fields_of(row)):
         if field.name == name:
             return place, field
     raise scope.shared.error(f"{what} there is no such column in data type {shown}", "42703", location)
@@ -251,7 +251,7 @@ def _into_field(
     place, field = _field(scope, column, steps[0], location)
     row = scope.shared.catalog.row_type(column.type_oid)
     assert row is not None, "it has the field"
-    args: list[Expression] = [FieldSelect(base, n, c.type_oid, c.typmod) for n, c in enumerate(row.columns)]
+    args: list[Expression] = [FieldSelect(base, n, c.type_oid, c.typmod) for n, c in enumerate(fields_of(row))]
     if steps[1:]:
         args[place] = into_part(scope, field, args[place], steps[1:], value, entry)
     else:
@@ -266,7 +266,7 @@ def _into_field(
                 hint="You will need to rewrite or cast the expression.",
             )
         args[place] = made
-    return RowExpr(tuple(args), tuple(c.name for c in row.columns), column.type_oid)
+    return RowExpr(tuple(args), tuple(c.name for c in fields_of(row)), column.type_oid)
 
 
 def into_part(

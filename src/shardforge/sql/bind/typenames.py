@@ -89,7 +89,7 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
         if found is not None and found.kind != "c":
             return found.oid, name
         stored = stored_type(name) if schema else None
-        if stored is not None and (catalog is None or catalog.type_by_id(stored.oid) is not None):
+        if stored is not None and (catalog is None or catalog.has_type(stored.oid)):
             return stored.oid, name
         known = find_type(stored_name(names))
         if known is not None:

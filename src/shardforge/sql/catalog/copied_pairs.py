@@ -18,7 +18,7 @@ from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rowcodec import RowCodec
-from shardforge.storedtypes import COMPOSITE_OIDS, kind_of
+from shardforge.storedtypes import RECORD_OIDS, kind_of
 
 
 class _Index(NamedTuple):
@@ -42,7 +42,7 @@ def _place(table: int, index: int) -> bytes:
 def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
     """What gives the fields of a row's composite values their new types; None for a table without such values."""
     types = [oid for _, oid in table.layouts[-1]]
-    if not any(oid in COMPOSITE_OIDS for oid in types):
+    if not any(oid in RECORD_OIDS for oid in types):
         return None
     codec = RowCodec(table.layouts, missing_values(table))
 

@@ -14,6 +14,8 @@ import msgspec
 
 from shardforge.ids import TableId
 from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant
+from shardforge.sql.catalog.indexes import Index as Index
+from shardforge.sql.catalog.indexes import IndexColumn as IndexColumn
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
@@ -55,100 +57,6 @@ class Column(msgspec.Struct, frozen=True):
     collation: str = ""
     domain: int = 0
     """The domain that it is of, or the array over one; `type_oid` and `typmod` are then those below it."""
-
-
-class IndexColumn(msgspec.Struct, frozen=True):
-    """A key column of an index: a table column, or an expression when `column_id` is 0."""
-
-    column_id: int
-    expression: str | None = None
-    type_oid: int = 0
-    descending: bool = False
-    nulls_first: bool = False
-    operator_class: str = ""
-    """When it is not the default one of the type."""
-    collation: str = ""
-    """When it is not that of the column."""
-    sort_keys: str = ""
-    """How texts are kept of which different ones are equal (`collators.index_keys`); "": as they are."""
-
-
-TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
-"""integer[], tsvector, hstore and ltree: their default GiST classes are about the parts of values."""
-
-
-NEAREST: Final = ("ivfflat", "hnsw")
-"""The methods of extension vector. Their indexes are declared, and have no entries."""
-
-
-class Index(msgspec.Struct, frozen=True):
-    """An index; the primary one holds the rows themselves.
-
-    `number` is its part in keys: 1 for the primary one, else its oid, or another one that REINDEX draws. No other
-    index of the table ever has it. What a failed CREATE INDEX wrote is removed later, and must not be where the next
-    one writes. (Indexes made by release 0.1.0 count from 2.)
-    """
-
-    id: TableId
-    name: str
-    number: int
-    columns: tuple[IndexColumn, ...]
-    unique: bool = False
-    primary: bool = False
-    predicate: str | None = None
-    state: str = "public"
-    """'public'; or, while it is built or dropped beside writers and not read, 'write_only' or 'delete_only' (see
-    `ddl.concurrently`). Only in memory 'newer': public, but not read, as its entries are newer than the snapshot."""
-    constraint: bool = False
-    """Made by PRIMARY KEY or UNIQUE rather than CREATE INDEX."""
-    constraint_oid: int = 0
-    include: tuple[int, ...] = ()
-    method: str = "btree"
-    options: tuple[str, ...] = ()
-    """Storage parameters, kept as given (`fillfactor=70`); they change nothing here."""
-    comment: str | None = None
-    deferrable: bool = False
-    initially_deferred: bool = False
-    declared_primary: bool = False
-    """A deferrable PRIMARY KEY: `unique` and `primary` are false, as two rows may have the same key for a while."""
-    nulls_not_distinct: bool = False
-    """Whether a unique index holds NULL once."""
-    exclusion: tuple[int, ...] = ()
-    """Of an EXCLUDE constraint: the oid of each column's operator. No two rows may fulfil them all."""
-    parent: int = 0
-    """The index of the partitioned table that it is a part of."""
-    replica_identity: bool = False
-    clustered: bool = False
-    """Named by CLUSTER: dumps say so. Rows stay where their primary key puts them."""
-
-    @property
-    def inverted(self) -> bool:
-        """Whether its entries are terms of values: a row has many of them. GiST is kept so where GIN has such a class,
-        and else in the order of its columns."""
-        if self.method != "gist":
-            return self.method in ("gin", *NEAREST)
-        return any(p.type_oid in TERM_TYPES or p.operator_class == "gist_trgm_ops" for p in self.columns)
-
-    @property
-    def plain(self) -> bool:
-        """Whether the entries of a row are made of its columns alone, and each row has its own."""
-        computed = any(p.expression is not None or p.sort_keys for p in self.columns)
-        return not (computed or self.guarded or self.predicate is not None or self.state == "delete_only")
-
-    @property
-    def is_primary_key(self) -> bool:
-        """Whether it is the table's PRIMARY KEY."""
-        return self.declared_primary or (self.primary and bool(self.name))
-
-    @property
-    def admits_once(self) -> bool:
-        """Whether two rows never have the same key in the end."""
-        return self.unique or (self.deferrable and not self.exclusion)
-
-    @property
-    def guarded(self) -> bool:
-        """Whether its constraint is checked when all rows of a statement have been written."""
-        return self.deferrable or bool(self.exclusion)
 
 
 class ForeignKey(msgspec.Struct, frozen=True):
@@ -299,6 +207,8 @@ class Table(msgspec.Struct, frozen=True):
     policies: tuple[Policy, ...] = ()
     inheritance: Inheritance | None = None
     rules: tuple[Rule, ...] = ()
+    of_type: int = 0
+    """The composite type that gives a typed table its columns."""
 
     @property
     def is_view(self) -> bool:
@@ -389,6 +299,8 @@ class Sequence(msgspec.Struct, frozen=True):
     identity: bool = False
     """Made by GENERATED ... AS IDENTITY: an internal part of its column."""
     acl: AccessList = None
+    unlogged: bool = False
+    """Only noted, for dumps."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True):
@@ -489,6 +401,12 @@ class CompositeType(msgspec.Struct, frozen=True):
 
 
 UserType: TypeAlias = Enum | Domain | RangeType | CompositeType
+RowType: TypeAlias = Table | View | CompositeType
+
+
+def fields_of(row: RowType) -> tuple[Column, ...]:
+    """The fields that values of a row type have."""
+    return tuple(column for column in row.columns if not column.dropped and not column.hidden)
 
 
 class Extension(msgspec.Struct, frozen=True):

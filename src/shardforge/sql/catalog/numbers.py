@@ -130,6 +130,7 @@ class Numbers:
             bound=None if table.bound is None else replace(table.bound, parent=TableId(self.of(table.bound.parent))),
             inheritance=None if table.inheritance is None else self._inheritance(table.inheritance),
             rules=tuple(map(self._rule, table.rules)),
+            of_type=self.of(table.of_type),
         )
 
     def _rule(self, rule: Rule) -> Rule:

@@ -434,7 +434,7 @@ class CatalogSnapshot:
 
     def has_type(self, oid: int) -> bool:
         """Whether there is this type, this object of text search, or the extension with this object."""
-        own = self.type_by_id(oid) or self.objects.get(oid)
+        own = self.type_by_id(oid) or self.objects.get(oid) or self._row_types.get(oid & ~1)
         return own is not None or self.extensions.owner_of(oid) is not None
 
     def type_in(self, schema: Schema, name: str) -> UserType | None:

@@ -395,7 +395,7 @@ class CatalogStore:
         """The changes that remove everything in a database."""
         inside = self.current(database)
         oid = inside.database.id
-        stored = [s for s in inside.schemas() if s.id not in SYSTEM_SCHEMAS.values()]
+        stored = [s for s in inside.schemas() if s.database_id]
         return [
             *(Change("relation", oid, r.id, None) for r in inside.relations()),
             *(Change("type", oid, e.id, None) for e in inside.types()),

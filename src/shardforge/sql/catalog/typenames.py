@@ -15,7 +15,16 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, CompositeType, Domain, Routine, Table, UserType, View
+from shardforge.sql.catalog.descriptors import (
+    DOMAIN_OIDS,
+    CompositeType,
+    Domain,
+    Routine,
+    Table,
+    UserType,
+    View,
+    fields_of,
+)
 from shardforge.sql.catalog.extensions import STORED_EXTENSION
 from shardforge.sql.catalog.object_names import objects_named, visible_objects
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
@@ -32,7 +41,7 @@ from shardforge.sql.types.registry import (
     format_type,
     type_by_oid,
 )
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, element_of
+from shardforge.storedtypes import ENUM_OIDS, RANGE_OIDS, RECORD_OIDS, ROW_OIDS, element_of
 
 STORED_DOMAIN: Final = "pg_catalog.domain_"
 """How stored text spells a domain: this, its oid, and that of the type below it."""
@@ -109,6 +118,11 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
         oid = int(match[1])
         if oid in pgdata.EXTENSION_OIDS:
             return extension_name(oid, catalog, search_path) or match[0]
+        row = catalog.row_type(oid)
+        if isinstance(row, Table | View):
+            schema, name = catalog.qualified_name(row)
+            visible = catalog.user_type(None, name, search_path) == oid
+            return quote_identifier(name) if visible else quote_qualified(schema, name)
         found = catalog.type_by_id(oid)
         return match[0] if found is None else user_type_name(found, catalog, search_path, oid)
 
@@ -122,7 +136,7 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
 
     def field(match: re.Match[str]) -> str:
         row = catalog.row_type(int(match[1]))
-        return match[0] if row is None else quote_identifier(row.columns[int(match[2])].name)
+        return match[0] if row is None else quote_identifier(fields_of(row)[int(match[2])].name)
 
     text = visible_objects(text, catalog, search_path)
     if "pg_catalog." not in text:
@@ -201,7 +215,7 @@ def types_named(text: str) -> set[int]:
 
 def type_below(oid: int) -> set[int]:
     """The enum, range, domain or type of an extension that a type is or is made over, if any."""
-    if oid in DOMAIN_OIDS or oid in RANGE_OIDS or oid in COMPOSITE_OIDS:
+    if oid in DOMAIN_OIDS or oid in RANGE_OIDS or oid in RECORD_OIDS:
         return {base_of(oid)}
     if oid in pgdata.EXTENSION_OIDS:
         return {type_by_oid(oid).element or oid}
@@ -239,12 +253,21 @@ def types_of(relation: Table | View) -> set[int]:
     collations = {column.collation for column in columns}
     if isinstance(relation, Table):
         parts = [part for index in relation.indexes for part in index.columns]
-        oids |= {part.type_oid for part in parts}
+        oids |= {relation.of_type, *(part.type_oid for part in parts)}
         collations |= {part.collation for part in parts}
     found = set(relation.depends_on_types if isinstance(relation, View) else ())
     return found.union(
         *map(type_below, oids), *map(_collation_below, collations), *map(types_named, texts_of(relation))
     )
+
+
+def row_types_of(relation: Table | View) -> set[int]:
+    """The row types of tables and views among `types_of` a relation. This is quick for one that has none."""
+    found = {column.type_oid for column in relation.columns if not column.dropped}
+    query = relation.query if isinstance(relation, Table) else relation
+    found.update(() if query is None else query.depends_on_types)
+    found.update(*map(types_named, texts_of(relation)))
+    return {base_of(oid) for oid in found if oid in ROW_OIDS}
 
 
 @contextmanager

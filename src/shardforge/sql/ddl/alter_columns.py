@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.tables import column_default
-from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.alter_constraints import add_foreign_key, add_key
+from shardforge.sql.ddl.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.backfill import (
     Evaluate,
     contains_nulls,
@@ -68,9 +69,14 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     before = table
     table = await build.add_column(ddl, table, wanted, extras)
     table = build.add_generated(ddl, table, wanted)
+    check_not_member(ddl, before, table.columns)
+    column = build.existing_column(table, wanted.name)
+    if column.default is not None or column.generated is not None or column.identity:
+        refuse_stored(ddl, before)  # stored rows of the type would not get the value
     await ddl.put(*extras.sequences)
     views = await DependentViews.of(ddl, table.id, columns=())
-    table = await _store_column(ddl, before, table, wanted)
+    async with values_follow(ddl, before, fields_of(table)):
+        table = await _store_column(ddl, before, table, wanted)
     await views.renew(ddl)
     for check in definition.checks:
         table = await build.add_check(ddl, table, check)

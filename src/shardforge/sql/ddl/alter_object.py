@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fields_of
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, IndexRelation
 from shardforge.sql.ddl import table_builder as build
+from shardforge.sql.ddl.attribute_changes import values_follow
 from shardforge.sql.ddl.composite_types import rename_attribute
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.create_index import rename_index
@@ -118,7 +119,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
         await _rename_column(ddl, node, name)
         return _TAG[node["relationType"]]
     if kind == "OBJECT_ATTRIBUTE":
-        await rename_attribute(ddl, node, name)
+        await rename_attribute(ddl, node, name, _rename_in_family)
         return "ALTER TYPE"
     if kind == "OBJECT_TABCONSTRAINT":
         await _rename_constraint(ddl, node, name)
@@ -169,6 +170,12 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
         return
     if not isinstance(found, (Table, View)):
         raise QueryError(f'cannot rename columns of relation "{found.name}"', "42809")
+    if isinstance(found, Table) and found.of_type:
+        raise QueryError("cannot rename column of typed table", "42809")
+    await _rename_in_family(ddl, found, node, name)
+
+
+async def _rename_in_family(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # before any change: one of them may get a child meanwhile
         await ddl.lock_exclusively(relation)
@@ -197,7 +204,8 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
         changed = retexted(ddl, relation, changed)
     else:
         changed = replace(changed, query=stored_text(parse_query(changed.query), [c.name for c in columns]))
-    await ddl.put(changed)
+    async with values_follow(ddl, relation, fields_of(changed)):
+        await ddl.put(changed)
     if isinstance(changed, Table):
         await retext_statistics(ddl, relation, changed)
     await views.renew(ddl)

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Index, Sharding, Table
+from shardforge.sql.catalog.descriptors import Index, Sequence, Sharding, Table
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.alter_constraints import check_shard_key
 from shardforge.sql.ddl.context import Ddl, Node
@@ -129,7 +129,18 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
             new, old = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
             message = f'could not change table "{table.name}" to {new} because it references {old} table'
             raise QueryError(f'{message} "{other.name}"', "42P16")
+    for sequence in list(ddl.catalog.sequences()):
+        if sequence.owned_by is not None and sequence.owned_by[0] == table.id:
+            await set_sequence_logged(ddl, sequence, unlogged=unlogged)
     return await _noted(ddl, replace(table, unlogged=unlogged))
+
+
+async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> None:
+    """SET LOGGED and SET UNLOGGED of a sequence, which is as durable either way. Raises: 42P16."""
+    if found.temporary_session:
+        raise QueryError(f'cannot change logged status of table "{found.name}" because it is temporary', "42P16")
+    sequence = await ddl.lock_exclusively(found)
+    await ddl.put(replace(sequence, unlogged=unlogged, version=sequence.version + 1))
 
 
 async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:

@@ -20,6 +20,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import alter_columns as columns
 from shardforge.sql.ddl import alter_constraints as constraints
 from shardforge.sql.ddl import alter_options as options
+from shardforge.sql.ddl import typed_tables
 from shardforge.sql.ddl.alter_locks import lock_mode
 from shardforge.sql.ddl.alter_object import find_altered
 from shardforge.sql.ddl.alter_type import alter_types, read_by_using
@@ -28,12 +29,13 @@ from shardforge.sql.ddl.composite_types import alter_composite
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.drop_constraint import drop_constraint
 from shardforge.sql.ddl.inherited_changes import add_parent, alter_family, drop_parent
-from shardforge.sql.ddl.names import find
+from shardforge.sql.ddl.names import find, range_var
 from shardforge.sql.ddl.partition_changes import (
     attach_index,
     attach_partition,
     before_detaching,
     detach_partition,
+    for_partition,
     passed_commands,
 )
 from shardforge.sql.ddl.partition_rules import check_commands
@@ -91,6 +93,8 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_ReplicaIdentity": (5, options.set_replica_identity),
     "AT_AttachPartition": (5, attach_partition),
     "AT_DetachPartition": (5, detach_partition),
+    "AT_AddOf": (5, typed_tables.add_type),
+    "AT_DropOf": (5, typed_tables.drop_type),
     "AT_AddInherit": (5, add_parent),
     "AT_DropInherit": (5, drop_parent),
     **dict.fromkeys(ENABLED, (5, enable_triggers)),
@@ -105,6 +109,15 @@ _REWRITING: Final = frozenset(
 
 async def alter_table(ddl: Ddl, node: Node) -> str:
     """ALTER TABLE [IF EXISTS], and the same commands on an index, view or sequence."""
+    if node.get("objtype") == "OBJECT_TYPE":
+        return await alter_composite(ddl, node, _alter_with_descendants)
+    found = find(ddl, node["relation"])
+    if isinstance(found, Table):
+        typed_tables.check_commands(found, [item["AlterTableCmd"] for item in node["cmds"]])
+    return await _alter_with_descendants(ddl, node)
+
+
+async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     found = find(ddl, node["relation"])
     if isinstance(found, Table) and found.inheritance is not None:
         return await alter_family(ddl, found, node, _alter)
@@ -127,10 +140,9 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
     commands = passed_commands(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table) if commands else ():
-            schema, name = ddl.catalog.qualified_name(partition)
-            relation = {"schemaname": schema, "relname": name, "inh": True}
-            inner = {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]}
             known = await ddl.lock(partition, ddl.strongest_lock(table))
+            own = [{"AlterTableCmd": for_partition(table, known, command)} for command in commands]
+            inner = {**node, "relation": range_var(ddl.catalog, known), "cmds": own}
             await _alter(ddl, inner)
             now = ddl.catalog.table_by_id(partition.id)
             if now is not None and now.partitioning is not None:
@@ -140,8 +152,6 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
 
 async def _alter(ddl: Ddl, node: Node) -> str:
     kind = node.get("objtype", "OBJECT_TABLE")
-    if kind == "OBJECT_TYPE":
-        return await alter_composite(ddl, node)
     if kind not in _TAGS:
         raise unsupported(f"ALTER {kind.removeprefix('OBJECT_').replace('_', ' ')}")
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
@@ -155,7 +165,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
         _check_materialized(found, commands)
     for command in commands:
         if command["subtype"] not in _COMMANDS and command["subtype"] not in ("AT_ChangeOwner", "AT_AlterColumnType"):
-            raise unsupported(_what(command["subtype"]))
+            raise unsupported(f"ALTER TABLE ... {_action(command['subtype'])}")
     mode = lock_mode(commands)
     if mode is TableLockMode.ACCESS_EXCLUSIVE and await _admits_writers(ddl, found, commands):
         mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
@@ -188,7 +198,7 @@ _OF_MATERIALIZED: Final = frozenset(
 def _check_materialized(view: Table, commands: list[Node]) -> None:
     for command in commands:
         if command["subtype"] not in _OF_MATERIALIZED:
-            action = _what(command["subtype"]).removeprefix("ALTER TABLE ")
+            action = _action(command["subtype"])
             raise QueryError(
                 f'ALTER action {action} cannot be performed on relation "{view.name}"',
                 "42809",
@@ -213,10 +223,43 @@ async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
     return await has_rows(ddl, table, more_than=ROWS_UNDER_THE_LOCK)
 
 
-def _what(subtype: str) -> str:
-    subtype = subtype.replace("Trig", "Trigger")
-    words = "".join(f" {c}" if c.isupper() else c for c in subtype.removeprefix("AT_")).strip()
-    return f"ALTER TABLE {words.upper()}"
+_ACTIONS: Final = {
+    "AT_AddInherit": "INHERIT",
+    "AT_DropInherit": "NO INHERIT",
+    "AT_AddOf": "OF",
+    "AT_DropOf": "NOT OF",
+    "AT_AddIdentity": "ALTER COLUMN ... ADD IDENTITY",
+    "AT_AlterColumnGenericOptions": "ALTER COLUMN ... OPTIONS",
+    "AT_AlterColumnType": "ALTER COLUMN ... SET DATA TYPE",
+    "AT_ColumnDefault": "ALTER COLUMN ... SET DEFAULT",
+    "AT_DropExpression": "ALTER COLUMN ... DROP EXPRESSION",
+    "AT_DropIdentity": "ALTER COLUMN ... DROP IDENTITY",
+    "AT_DropNotNull": "ALTER COLUMN ... DROP NOT NULL",
+    "AT_ResetOptions": "ALTER COLUMN ... RESET",
+    "AT_SetCompression": "ALTER COLUMN ... SET COMPRESSION",
+    "AT_SetExpression": "ALTER COLUMN ... SET EXPRESSION",
+    "AT_SetIdentity": "ALTER COLUMN ... SET",
+    "AT_SetNotNull": "ALTER COLUMN ... SET NOT NULL",
+    "AT_SetOptions": "ALTER COLUMN ... SET",
+    "AT_SetStatistics": "ALTER COLUMN ... SET STATISTICS",
+    "AT_SetStorage": "ALTER COLUMN ... SET STORAGE",
+    "AT_ChangeOwner": "OWNER TO",
+    "AT_DetachPartitionFinalize": "DETACH PARTITION ... FINALIZE",
+    "AT_DropCluster": "SET WITHOUT CLUSTER",
+    "AT_DropOids": "SET WITHOUT OIDS",
+    "AT_GenericOptions": "OPTIONS",
+    "AT_ResetRelOptions": "RESET",
+    "AT_SetRelOptions": "SET",
+    "AT_SetTableSpace": "SET TABLESPACE",
+    "AT_SetUnLogged": "SET UNLOGGED",
+}
+"""The commands whose words in SQL are not those of their parse node."""
+
+
+def _action(subtype: str) -> str:
+    """A command in SQL's words."""
+    words = "".join(f" {c}" if c.isupper() else c for c in subtype.replace("Trig", "Trigger").removeprefix("AT_"))
+    return _ACTIONS.get(subtype) or words.strip().upper()
 
 
 async def _change_owner(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -241,6 +284,8 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
         elif subtype == "AT_ChangeOwner":
             relation: Any = await ddl.lock_exclusively(found)
             await ddl.put(replace(relation, owner=ddl.role(command["newowner"]).id, version=relation.version + 1))
+        elif isinstance(found, Sequence) and subtype in ("AT_SetLogged", "AT_SetUnLogged"):
+            await options.set_sequence_logged(ddl, found, unlogged=subtype == "AT_SetUnLogged")
         elif isinstance(found, View) and subtype == "AT_ColumnDefault":
             view = await ddl.lock_exclusively(found)
             columns_now = columns.with_default(ddl, view.as_table(), command).columns
@@ -249,8 +294,7 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
             await alter_view_options(ddl, found, command)
         else:
             raise QueryError(
-                f"ALTER action {_what(subtype).removeprefix('ALTER TABLE ')} cannot be performed on relation"
-                f' "{found.name}"',
+                f'ALTER action {_action(subtype)} cannot be performed on relation "{found.name}"',
                 "42809",
                 detail=f"This operation is not supported for {type(found).__name__.lower()}s.",
             )
@@ -261,7 +305,7 @@ async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
         options.check_index_statistics(found.table, found.index, command)
         return
     if command["subtype"] not in ("AT_SetRelOptions", "AT_ResetRelOptions"):
-        raise unsupported(_what(command["subtype"]).replace("TABLE", "INDEX"))
+        raise unsupported(f"ALTER INDEX ... {_action(command['subtype'])}")
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     indexes = tuple(
         replace(index, options=kept(changed_options(index.options, command, index=True)))

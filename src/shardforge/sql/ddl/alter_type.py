@@ -21,6 +21,7 @@ from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
+from shardforge.sql.ddl.attribute_changes import check_not_member, refuse_stored
 from shardforge.sql.ddl.backfill import Evaluate, evaluator, verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.conversion import Taken
@@ -65,10 +66,12 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     for column in columns.values():
         _check_not_generated_from(ddl, table, column.old)
         _check_no_views(ddl, table, column.old)
+    refuse_stored(ddl, table)
     new = table
     for column in columns.values():
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
+    check_not_member(ddl, table, new.columns)
     new = _rebound(ddl, table, new)
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     keys = _foreign_keys(ddl, new, columns)

@@ -6,18 +6,19 @@ tablecmds.c (find_composite_type_dependencies).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Column, CompositeType
-from shardforge.sql.ddl.attribute_changes import change_attributes, refuse_stored
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
+from shardforge.sql.ddl.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import check_byte_order
-from shardforge.sql.ddl.names import checked_name
+from shardforge.sql.ddl.names import checked_name, missing, range_var
+from shardforge.sql.ddl.typed_tables import tables_to_alter
 from shardforge.sql.ddl.types import type_name
-from shardforge.sql.ddl.user_types import altered_type, composites_over, creation_place
+from shardforge.sql.ddl.user_types import altered_type, creation_place, type_oid
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import COMPOSITE_OIDS
 
@@ -53,8 +54,8 @@ def _attribute(ddl: Ddl, wanted: Node, number: int) -> Column:
     return Column(number, name, written.oid, written.typmod, collation=collation, domain=written.domain)
 
 
-async def alter_composite(ddl: Ddl, node: Node) -> str:
-    """ALTER TYPE ... ADD, DROP and ALTER ATTRIBUTE."""
+async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node], Awaitable[str]]) -> str:
+    """ALTER TYPE ... ADD, DROP and ALTER ATTRIBUTE. `alter_table` makes the same changes to a typed table."""
     found = await _altered(ddl, node["relation"])
     columns = found.columns
     for item in node["cmds"]:
@@ -78,20 +79,35 @@ async def alter_composite(ddl: Ddl, node: Node) -> str:
         new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
         place = columns.index(old)
         columns = (*columns[:place], *new, *columns[place + 1 :])
-    inside = {found.id} | composites_over(ddl, {found.id})
-    if any(column.type_oid & ~1 in inside for column in columns):
-        raise QueryError(f"composite type {found.name} cannot be made a member of itself", "42P16")
-    await change_attributes(ddl, found, columns)
+    check_not_member(ddl, found, columns)
+    cascade = all(item["AlterTableCmd"].get("behavior") == "DROP_CASCADE" for item in node["cmds"])
+    tables = tables_to_alter(ddl, found, cascade=cascade)
+    await _change_attributes(ddl, found, columns)
+    with ddl.permitted():
+        for table in tables:
+            await alter_table(ddl, {**node, "objtype": "OBJECT_TABLE", "relation": range_var(ddl.catalog, table)})
     return "ALTER TYPE"
 
 
-async def rename_attribute(ddl: Ddl, node: Node, name: str) -> None:
-    """ALTER TYPE ... RENAME ATTRIBUTE."""
+async def _change_attributes(ddl: Ddl, found: CompositeType, columns: tuple[Column, ...]) -> None:
+    async with values_follow(ddl, found, columns):
+        await ddl.put(replace(found, columns=columns, version=found.version + 1))
+
+
+async def rename_attribute(
+    ddl: Ddl, node: Node, name: str, rename_column: Callable[[Ddl, Table, Node, str], Awaitable[None]]
+) -> None:
+    """ALTER TYPE ... RENAME ATTRIBUTE. `rename_column` makes the same change to a typed table."""
     found = await _altered(ddl, node["relation"])
     old = _column(found, found.columns, node["subname"])
     _ensure_new(found, found.columns, name)
     columns = tuple(replace(column, name=name) if column is old else column for column in found.columns)
-    await change_attributes(ddl, found, columns)
+    tables = tables_to_alter(ddl, found, cascade=node.get("behavior") == "DROP_CASCADE")
+    await _change_attributes(ddl, found, columns)
+    with ddl.permitted():
+        for table in tables:
+            renamed = {**node, "renameType": "OBJECT_COLUMN", "relation": range_var(ddl.catalog, table)}
+            await rename_column(ddl, table, renamed, name)
 
 
 def _column(found: CompositeType, columns: Sequence[Column], name: str) -> Column:
@@ -107,7 +123,9 @@ def _ensure_new(found: CompositeType, columns: Sequence[Column], name: str) -> N
 
 
 async def _altered(ddl: Ddl, place: Node) -> CompositeType:
-    """The type, locked. Raises: 42704, 42809."""
+    """The type, locked. Raises: 42P01, 42809."""
+    if not type_oid(ddl, _names(place)):
+        raise missing(ddl, place)
     found = await altered_type(ddl, _names(place), None)
     if not isinstance(found, CompositeType):
         raise QueryError(f'"{found.name}" is not a composite type', "42809")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, TransactionError
+from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
@@ -436,12 +436,24 @@ class Ddl:
         for change in changes:
             new = change.descriptor
             for oid in sorted(_types_below(new) - _types_below(self.current(change))):
+                if oid in ROW_OIDS:
+                    await self._keep_row_type(oid, new)
+                    continue
                 used = self.catalog.extensions.owner_of(oid) or self._type_or_object(oid)
                 if used is None:  # dropped while the statement waited for something else
                     raise QueryError(f"type with OID {oid} does not exist", "42704")
                 await self.lock_type(used, TableLockMode.ACCESS_SHARE)
                 if self.ctx.access is not None and not isinstance(used, Extension | NamedObject):
                     self.ctx.access.require(used, "U")
+
+    async def _keep_row_type(self, oid: int, user: Descriptor | None) -> None:
+        """Let nobody alter or drop the table or view whose row type an object begins to use."""
+        row = self.catalog.row_type(oid) or self._read.row_type(oid)
+        if not isinstance(row, Table | View):  # it is made along with the object
+            return
+        if row.temporary_session and isinstance(user, Table | UserType) and user.schema_id != row.schema_id:
+            raise unsupported(f'a permanent use of the row type of temporary relation "{row.name}"')
+        await self._keep("relation", row.id)
 
     def _type_or_object(self, oid: int) -> UserType | NamedObject | None:
         return self.catalog.type_by_id(oid) or self.catalog.objects.get(oid)

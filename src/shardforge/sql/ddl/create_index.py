@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.catalog.collations import is_loose
-from shardforge.sql.catalog.descriptors import NEAREST, Index, IndexColumn, Table, View
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
+from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.catalog.operator_classes import OF_EXTENSIONS, class_named, default_class
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode

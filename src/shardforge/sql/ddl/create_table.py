@@ -35,6 +35,7 @@ from shardforge.sql.ddl.partition_keys import check_indexes
 from shardforge.sql.ddl.partition_rules import check_persistence
 from shardforge.sql.ddl.statistics import copy_statistics
 from shardforge.sql.ddl.storage_options import kept, read_options
+from shardforge.sql.ddl.typed_tables import table_type
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.types.registry import type_by_oid
 
@@ -55,11 +56,16 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     if parent is not None:
         check_persistence(parent, temporary=bool(schema.temporary_session), verb="create")
         partitions.inherited(parent, definition)
+    of_type = await table_type(ddl, node["ofTypename"]) if "ofTypename" in node else None
+    if of_type is not None:
+        definition.columns += map(ColumnDefinition.inherited, of_type.columns)
     likes: list[tuple[Table, int]] = []
     for element in node.get("tableElts", []):
         match element:
             case {"ColumnDef": column} if parent is not None:
                 read_column_options(column, name, definition, "partitions")
+            case {"ColumnDef": column} if of_type is not None:
+                read_column_options(column, name, definition, "typed tables")
             case {"ColumnDef": column}:
                 read_column(ddl, column, name, definition)
             case {"Constraint": constraint}:
@@ -70,10 +76,10 @@ async def create_table(ddl: Ddl, node: Node) -> str:
                 raise unsupported("this element of CREATE TABLE")
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
     heritage = merge(ddl, parents, definition) if parents else None
-    table, extras = await _build(ddl, schema, name, definition, options, node.get("partspec"))
+    table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
     if heritage is not None:
         table = await settled(ddl, table, heritage)
-    table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), unlogged=_is_unlogged(relation))
+    table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), of_type=of_type.id if of_type else 0)
     for source, wanted in likes:
         table = await finish_like(ddl, table, source, wanted)
     check_indexes(table)
@@ -100,18 +106,12 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
 
 
 def _refuse(node: Node) -> None:
-    if node.get("ofTypename"):
-        raise unsupported("a typed table (OF)")
     if "accessMethod" in node and "partspec" in node:
         raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
     if node.get("accessMethod", "heap") != "heap":
         raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
     if node.get("tablespacename", "pg_default") != "pg_default":
         raise QueryError(f'tablespace "{node["tablespacename"]}" does not exist', "42704")
-
-
-def _is_unlogged(relation: Node) -> bool:
-    return relation.get("relpersistence") == "u"
 
 
 def _on_commit(schema: Schema, option: str | None) -> str:
@@ -137,13 +137,14 @@ async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bo
 
 
 async def _build(
-    ddl: Ddl, schema: Schema, name: str, definition: Definition, options: Options, partition_by: Node | None = None
+    ddl: Ddl, schema: Schema, relation: Node, definition: Definition, options: Options, partition_by: Node | None = None
 ) -> tuple[Table, build.Extras]:
     """The descriptor of a new table."""
     oid, row_type = await ddl.new_oid(), await ddl.new_row_type()
     table = Table(
         id=TableId(oid),
-        name=name,
+        name=checked_name(relation["relname"]),
+        unlogged=relation.get("relpersistence") == "u",
         schema_id=schema.id,
         columns=(),
         indexes=(),
@@ -219,7 +220,7 @@ async def create_table_for_query(
         collation = output_collation(column)
         definition.columns.append(ColumnDefinition(column_name, type_oid, column.typmod, collation=collation))
     options = read_options(into.get("options", []))
-    table, extras = await _build(ddl, schema, name, definition, options)
-    table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")), unlogged=_is_unlogged(relation))
+    table, extras = await _build(ddl, schema, relation, definition, options)
+    table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")))
     await _write(ddl, table, extras)
     return ddl.catalog.table_by_id(table.id)

@@ -204,6 +204,9 @@ class Dependents:
         self._policies_on(relation.id, because, lambda query: relation.id in query.depends_on)
         if isinstance(relation, Sequence):
             self._defaults_of(relation)
+        elif relation.type_oid:
+            users = self._mentions.row_users[relation.type_oid]
+            self._users_of_type([relation.type_oid], users, f"type {visible_name(self._ddl, relation)}")
 
     def _descendants(self, table: Table) -> None:
         """Add what inherits from a table, near before far, each by the last of its parents that goes."""
@@ -399,21 +402,29 @@ class Dependents:
     def _of_type(self, found: UserType) -> None:
         because = describe(self._ddl, found)
         own = [oid for _, oid in named_types(found)]
-        self._bodies(found.id, because, lambda uses: found.id in uses.others)
-        self._routines_of({*own, *(oid + 1 for oid in own)}, because)
-        self._policies_on(found.id, because, lambda query: found.id in query.depends_on_types)
         users = self._mentions.relations[found.id]
+        self._routines_of({*own, *(oid + 1 for oid in own)}, because)
+        for table in users:
+            if isinstance(table, Table) and table.of_type == found.id:
+                self._add(table, because)
+        self._users_of_type(own, users, because)
+
+    def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
+        """Add what uses a type. `own`: its oid, then that of its multirange type. `users`: the relations that do."""
+        used = own[0]
+        self._bodies(used, because, lambda uses: used in uses.others)
+        self._policies_on(used, because, lambda query: used in query.depends_on_types)
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 for oid in own:
                     self._columns_of_type(relation, oid + 1, f"{because}[]")
-        for domain in self._mentions.domains[found.id]:
+        for domain in self._mentions.domains[used]:
             if domain.id not in self._plan.types:
                 self._add_type(domain, because)
                 self._of_type(domain)
-        for composite in self._mentions.composites[found.id]:
+        for composite in self._mentions.composites[used]:
             for column in composite.columns if composite.id not in self._plan.types else ():
-                if found.id in type_below(column.type_oid) | type_below(column.domain):
+                if used in type_below(column.type_oid) | type_below(column.domain):
                     what = f"column {column.name} of composite {describe(self._ddl, composite)}"
                     raise QueryError(
                         f"cannot drop {because} because other objects depend on it",
@@ -423,14 +434,12 @@ class Dependents:
                     )
         for relation in users:
             query = relation.query if isinstance(relation, Table) else relation
-            if isinstance(query, View) and found.id in query.depends_on_types:
+            if isinstance(query, View) and used in query.depends_on_types:
                 self._add(relation, because)
-            if not isinstance(relation, Table) or relation.id in self._plan.relations:
-                continue
-            if found.id in types_of(relation):
+            if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 for oid in own:
                     self._columns_of_type(relation, oid, because)
-                self._naming_type(found.id, relation, because)
+                self._naming_type(used, relation, because)
 
     def _columns_of_type(self, table: Table, type_oid: int, because: str) -> None:
         place = describe(self._ddl, table)

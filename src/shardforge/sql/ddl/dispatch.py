@@ -29,7 +29,8 @@ from shardforge.sql.ddl.drop import drop
 from shardforge.sql.ddl.enum_types import alter_enum, create_enum
 from shardforge.sql.ddl.extensions import alter_extension, create_extension
 from shardforge.sql.ddl.grants import grant
-from shardforge.sql.ddl.maintenance import checkpoint, cluster, lock_table, vacuum
+from shardforge.sql.ddl.lock_table import lock_table
+from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
 from shardforge.sql.ddl.operators import define
 from shardforge.sql.ddl.owned import alter_default_privileges, drop_owned, reassign_owned
 from shardforge.sql.ddl.policies import alter_policy, create_policy

@@ -28,7 +28,7 @@ from shardforge.sql.ddl.casts import drop_cast, drop_casts_of
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.dependencies import Dependents, describe, visible_name
 from shardforge.sql.ddl.drop_absent import drop_absent, skipping
-from shardforge.sql.ddl.drop_column import remove_column
+from shardforge.sql.ddl.drop_column import remove_column, remove_uses
 from shardforge.sql.ddl.drop_index import drop_indexes, remove_index
 from shardforge.sql.ddl.drop_plan import DropPlan, settle
 from shardforge.sql.ddl.extensions import dropped_extension
@@ -51,6 +51,7 @@ from shardforge.sql.ddl.rules import drop_rule
 from shardforge.sql.ddl.statistics import statistics_of
 from shardforge.sql.ddl.triggers import drop_trigger
 from shardforge.sql.ddl.user_types import dropped_type
+from shardforge.storedtypes import ROW_OIDS
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 Drop: TypeAlias = Callable[[Ddl, Node], Awaitable[str]]
@@ -302,6 +303,12 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     forgotten += [key for _, key in plan.foreign_keys.values()]
     for target in filter(None, map(ddl.catalog.table_by_id, (key.target for key in forgotten))):
         await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # no DDL may change it beside
+    for table, column in plan.columns.values():
+        left = ddl.catalog.table_by_id(table.id)
+        if (
+            left is not None and column.type_oid in ROW_OIDS
+        ):  # their texts cannot be read once the type's table has gone
+            await remove_uses(ddl, left, column)
     await remove(ddl, plan)
     await drop_casts_of(ddl, list(plan.types.values()))
     for table, column in plan.columns.values():

@@ -8,10 +8,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import unsupported
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Index, Table, fields_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.alter_constraints import drop_key, remove_foreign_key, without_check
+from shardforge.sql.ddl.attribute_changes import values_follow
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop_index import remove_index
 from shardforge.sql.ddl.statistics import drop_statistics_with
@@ -27,11 +28,10 @@ def index_uses(ddl: Ddl, table: Table, index: Index, column_id: int) -> bool:
     return any(column_id in columns_of(expressions.bind(ddl, table, text)) for text in texts if text is not None)
 
 
-async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
-    """Take the column, with its indexes and constraints, off the table, which is locked. Raises: 0A000."""
+async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
+    """Drop the indexes, CHECKs and statistics objects over a column of a locked table. Raises: 0A000."""
     if column.id in table.sharding.shard_key:
         raise unsupported(f'dropping shard_key column "{column.name}"')
-    views = await DependentViews.of(ddl, table.id, columns=())
     await drop_statistics_with(ddl, table, column)
     for index in build.public_indexes(table):
         if index_uses(ddl, table, index, column.id):
@@ -42,10 +42,19 @@ async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
     for check in table.checks:
         used = columns_of(expressions.bind(ddl, table, check.expression))
         if column.id in used:
-            table = without_check(table, check)
+            table = replace(without_check(table, check), version=table.version + 1)
+            await ddl.put(table)
+    return table
+
+
+async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
+    """Take the column, with its indexes and constraints, off the table, which is locked. Raises: 0A000."""
+    views = await DependentViews.of(ddl, table.id, columns=())
+    table = await remove_uses(ddl, table, column)
     for key in table.foreign_keys:
         if column.id in key.columns:
             table = await remove_foreign_key(ddl, table, key.oid)
+    before = table
     gone = replace(
         column,
         name=f"........pg.dropped.{column.id}........",
@@ -63,6 +72,7 @@ async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
         table, column_acls={attnum: acl for attnum, acl in table.column_acls.items() if attnum != column.id}
     )
     table = replace(table, version=table.version + 1)
-    await ddl.put(table)
+    async with values_follow(ddl, before, fields_of(table)):
+        await ddl.put(table)
     await views.renew(ddl)
     return table

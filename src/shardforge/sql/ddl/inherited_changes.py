@@ -34,7 +34,7 @@ from shardforge.sql.ddl.inheritance import (
     with_check_descent,
     with_place,
 )
-from shardforge.sql.ddl.names import find_table, strings
+from shardforge.sql.ddl.names import find_table, range_var, strings
 from shardforge.sql.ddl.partition_changes import as_stored
 from shardforge.sql.ddl.partition_rules import has_inherited_check
 
@@ -88,8 +88,7 @@ async def _alter_descendants(ddl: Ddl, table: Table, node: Node, commands: list[
 
 async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
     if commands:
-        schema, name = ddl.catalog.qualified_name(table)
-        relation = {"schemaname": schema, "relname": name, "inh": False}
+        relation = {**range_var(ddl.catalog, table), "inh": False}
         await alter(ddl, {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]})
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table, View
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, IndexColumn, Table, View
 from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import (
@@ -20,7 +20,8 @@ from shardforge.sql.ddl.definition import (
     Definition,
     KeyDefinition,
 )
-from shardforge.sql.ddl.names import find, missing, schema_of
+from shardforge.sql.ddl.names import find, missing, range_name, schema_of
+from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.stored.chosen_names import index_names
 
 COMMENTS: Final = 1
@@ -34,18 +35,8 @@ STATISTICS: Final = 128
 
 async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
     """Collect the source's columns and checks; returns what `finish_like` needs."""
-    source = find(ddl, node["relation"])
-    if source is None:
-        raise missing(ddl, node["relation"])
+    source = _source(ddl, node["relation"])
     wanted = int(node.get("options", 0))
-    if isinstance(source, View):
-        source = source.as_table()
-    if not isinstance(source, Table):
-        raise QueryError(
-            f'relation "{source.name}" is invalid in LIKE clause',
-            "42809",
-            detail="This operation is not supported for sequences.",
-        )
     for column in build.visible_columns(source):
         into.columns.append(_column(ddl, source, column, wanted))
     if wanted & CONSTRAINTS:
@@ -69,6 +60,22 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
             if index.constraint and not index.exclusion
         )
     return source, wanted
+
+
+def _source(ddl: Ddl, node: Node) -> Table:
+    """The table that LIKE names, or one that stands for a view or composite type. Raises: 42P01, 42809, 42501."""
+    found = find(ddl, node) or ddl.catalog.row_type(ddl.catalog.user_type(*range_name(ddl, node), ddl.search_path))
+    if found is None:
+        raise missing(ddl, node)
+    if not isinstance(found, Table | View | CompositeType):
+        detail = "This operation is not supported for sequences."
+        raise QueryError(f'relation "{found.name}" is invalid in LIKE clause', "42809", detail=detail)
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
+    if isinstance(found, CompositeType):
+        require_storable(ddl, found.id)
+        found = View(TableId(found.id), found.name, found.schema_id, "", found.columns)
+    return found.as_table() if isinstance(found, View) else found
 
 
 def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefinition:

@@ -1,8 +1,8 @@
-"""VACUUM, ANALYZE, CHECKPOINT, CLUSTER and LOCK TABLE.
+"""VACUUM, ANALYZE, CHECKPOINT and CLUSTER.
 
 Old versions are collected in the background, so VACUUM checks its names and has nothing to do. ANALYZE counts the rows
 of a small table, and estimates how many a large one has.
-Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze,lockcmds}.c.
+Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 """
 
 from __future__ import annotations
@@ -11,23 +11,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, TransactionError
-from shardforge.sql.bind.families import children_of
-from shardforge.sql.bind.partitions import partitions_of, with_partitions
+from shardforge.errors import QueryError
+from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.alter_options import cluster_on
+from shardforge.sql.ddl.alter_options import check_clusterable, cluster_on
 from shardforge.sql.ddl.backfill import count_rows
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.files import estimated_rows
-from shardforge.sql.ddl.names import find, find_table, is_on, missing
+from shardforge.sql.ddl.names import find, find_table, is_on, strings
 from shardforge.sql.ddl.statement_rights import maintainable
 from shardforge.sql.ddl.table_builder import column_named
 
 COUNTED_MAX: Final = 20_000
 """Rows that are counted in a moment."""
 
+_WORKERS_MAX: Final = 1024
 _OPTIONS = frozenset(
     {
         "analyze",
@@ -54,6 +54,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
     if unknown := {option["defname"] for option in options} - _OPTIONS:
         raise QueryError(f'unrecognized {word} option "{min(unknown)}"', "42601")
     given = {option["defname"] for option in options if is_on(option)}
+    _check_options(options, given)
     tables: list[Table] = []
     for item in node.get("rels", []):
         relation = item["VacuumRelation"]
@@ -61,8 +62,12 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             continue
         table = find_table(ddl, relation["relation"])
         assert table is not None, "a missing table is an error here"
-        for column in relation.get("va_cols", []):
-            name = column["String"]["sval"]
+        names = strings(relation.get("va_cols", []))
+        if names and is_vacuum and "analyze" not in given:
+            raise QueryError("ANALYZE option must be specified when a column list is provided", "0A000")
+        for name in names:
+            if names.count(name) > 1:
+                raise QueryError(f'column "{name}" of relation "{table.name}" appears more than once', "42701")
             if column_named(table, name) is None:
                 raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
         tables += with_partitions(ddl.catalog, table)
@@ -74,6 +79,20 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             if locked is not None:
                 await _analyze(ddl, locked)
     return word
+
+
+def _check_options(options: list[Node], given: set[str]) -> None:
+    """Raises: 42601 or 0A000 for options that PostgreSQL refuses. `given`: the names of those that are on."""
+    for option in options:
+        if option["defname"] == "parallel":
+            if "arg" not in option:
+                raise QueryError(f"parallel option requires a value between 0 and {_WORKERS_MAX}", "42601")
+            if not 0 <= option["arg"].get("Integer", {}).get("ival", 0) <= _WORKERS_MAX:
+                raise QueryError(f"parallel workers for vacuum must be between 0 and {_WORKERS_MAX}", "42601")
+        if "full" in given and option["defname"] == "process_toast" and "process_toast" not in given:
+            raise QueryError("PROCESS_TOAST required with VACUUM FULL", "0A000")
+    if {"full", "parallel"} <= given:
+        raise QueryError("VACUUM FULL cannot be performed in parallel", "0A000")
 
 
 async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool) -> Table | None:
@@ -113,33 +132,10 @@ async def cluster(ddl: Ddl, node: Node) -> str:
         assert table is not None, "a missing table is an error here"
         if node.get("indexname"):
             table = await ddl.lock_exclusively(table)
-            if table.partitioning is None or all(index.name != node["indexname"] for index in table.indexes):
+            check_clusterable(ddl, table, node["indexname"])
+            if table.partitioning is None:
                 await cluster_on(ddl, table, {"name": node["indexname"]})
             ddl.notice(f'rows of "{table.name}" stay in the order of their primary key')
         elif not any(index.clustered for index in table.indexes):
             raise QueryError(f'there is no previously clustered index for table "{table.name}"', "42704")
     return "CLUSTER"
-
-
-async def lock_table(ddl: Ddl, node: Node) -> str:
-    """LOCK TABLE."""
-    if not ddl.ctx.in_block and not ddl.ctx.in_body:
-        raise TransactionError("LOCK TABLE can only be used in transaction blocks", "25P01")
-    mode = TableLockMode(int(node["mode"]))
-    for item in node["relations"]:
-        found = find(ddl, item["RangeVar"])
-        if found is None:
-            raise missing(ddl, item["RangeVar"])
-        if not isinstance(found, Table):
-            raise QueryError(f'"{found.name}" is not a table', "42809")
-        await _lock(ddl, found, mode, nowait=bool(node.get("nowait")), below=bool(item["RangeVar"].get("inh")))
-    return "LOCK TABLE"
-
-
-async def _lock(ddl: Ddl, table: Table, mode: TableLockMode, *, nowait: bool, below: bool) -> None:
-    timeout_ms = ddl.transaction.lock_timeout_ms
-    owner = ddl.ctx.lock_owner
-    await ddl.store.locks.acquire(owner, table.id, mode, timeout_ms=timeout_ms, nowait=nowait, name=table.name)
-    ddl.ctx.catalog = ddl.store.refresh(ddl.catalog)
-    for part in (*partitions_of(ddl.catalog, table), *children_of(ddl.catalog, table)) if below else ():
-        await _lock(ddl, part, mode, nowait=nowait, below=True)

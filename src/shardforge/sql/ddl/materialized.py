@@ -20,10 +20,11 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.create_table import create_table_for_query
-from shardforge.sql.ddl.names import find, missing, schema_of
+from shardforge.sql.ddl.names import find, missing, range_var, schema_of
+from shardforge.sql.ddl.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.table_builder import visible_columns
 from shardforge.sql.ddl.truncate import empty
-from shardforge.sql.ddl.view_ddl import columns_used, routines_used, types_used, uses_temporary
+from shardforge.sql.ddl.view_ddl import uses_temporary
 from shardforge.sql.ddl.view_query import resolve_query, stored_text
 from shardforge.sql.execute.context import Run, portions
 from shardforge.sql.execute.target import Changed, Target
@@ -37,8 +38,7 @@ statement which has made or emptied it fills. That takes no INSERT privilege."""
 
 def computed(catalog: CatalogSnapshot, table: Table) -> Node:
     """A RangeVar for the table, marked as `COMPUTED`."""
-    schema, name = catalog.qualified_name(table)
-    return {"schemaname": schema, "relname": name, "inh": True, COMPUTED: True}
+    return {**range_var(catalog, table), COMPUTED: True}
 
 
 async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:

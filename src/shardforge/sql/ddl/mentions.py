@@ -25,7 +25,14 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import relations_named, routines_named, texts_of, types_below, types_of
+from shardforge.sql.catalog.typenames import (
+    relations_named,
+    routines_named,
+    row_types_of,
+    texts_of,
+    types_below,
+    types_of,
+)
 from shardforge.sql.stored.rules import ruled
 from shardforge.turns import breathe
 
@@ -52,6 +59,11 @@ class Mentions:
     def relations(self) -> dict[int, list[Table | View]]:
         """Tables and views, by the types, routines, collations and objects of text search in their definitions."""
         return _by(_in_relation, self._relations)
+
+    @cached_property
+    def row_users(self) -> dict[int, list[Table | View]]:
+        """The part of `relations` that is about the row types of tables and views, which every DROP TABLE asks for."""
+        return _by(row_types_of, self._relations)
 
     @cached_property
     def queries(self) -> dict[int, list[tuple[View | Table, View]]]:

@@ -15,6 +15,7 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import (
     SYSTEM_SCHEMAS,
     TEMPORARY_PREFIX,
+    CatalogSnapshot,
     IndexRelation,
     Relation,
     StoredRelation,
@@ -72,6 +73,12 @@ def range_name(ddl: Ddl, node: Node) -> tuple[str | None, str]:
         dotted = f"{catalog}.{node['schemaname']}.{node['relname']}"
         raise QueryError(f'cross-database references are not implemented: "{dotted}"', "0A000")
     return node.get("schemaname"), node["relname"]
+
+
+def range_var(catalog: CatalogSnapshot, table: Table) -> Node:
+    """A RangeVar that means a table and its descendants, whatever the search path is."""
+    schema, name = catalog.qualified_name(table)
+    return {"schemaname": schema, "relname": name, "inh": True}
 
 
 def shown(schema: str | None, name: str) -> str:

@@ -58,6 +58,19 @@ def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[N
     return found
 
 
+def for_partition(table: Table, partition: Table, command: Node) -> Node:
+    """A command that names a foreign key of the table, with the name that the key has in a partition."""
+    names = {
+        key.name: own.name for key in table.foreign_keys for own in partition.foreign_keys if own.parent == key.oid
+    }
+    if command["subtype"] == "AT_ValidateConstraint":
+        return {**command, "name": names.get(command["name"], command["name"])}
+    if command["subtype"] == "AT_AlterConstraint":
+        node = command["def"]["ATAlterConstraint"]
+        return {**command, "def": {"ATAlterConstraint": {**node, "conname": names.get(node["conname"])}}}
+    return command
+
+
 def as_stored(table: Table, node: Node) -> Node:
     """An added column without what belongs to the table alone: constraints, and the sequence of a serial column."""
     column = build.existing_column(table, node["colname"])
@@ -89,6 +102,8 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'"{partition.name}" is not a table', "42809")
     if partition.bound is not None:
         raise QueryError(f'"{partition.name}" is already a partition', "42809")
+    if partition.of_type:
+        raise QueryError("cannot attach a typed table as partition", "42809")
     family = partition.inheritance
     if family is not None and (family.parents or family.children):
         raise QueryError(f"cannot attach inheritance {'child' if family.parents else 'parent'} as partition", "42809")

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
-from shardforge.sql.ddl.view_ddl import columns_used, routines_used, types_used
+from shardforge.sql.ddl.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.view_query import resolve_query, stored_text
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}

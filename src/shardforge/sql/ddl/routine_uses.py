@@ -12,8 +12,8 @@ from typing import Any
 from shardforge.sql.bind import BindEnvironment, tree, walk
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Uses
+from shardforge.sql.ddl.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.routine_bodies import statements_of
-from shardforge.sql.ddl.view_ddl import columns_used, routines_used, types_used
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.types import oids
 

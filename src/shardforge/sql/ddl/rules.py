@@ -22,7 +22,7 @@ from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
-from shardforge.sql.ddl.view_ddl import routines_used, types_used
+from shardforge.sql.ddl.query_uses import routines_used, types_used
 from shardforge.sql.ddl.view_query import NameResolver
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse_expression
 from shardforge.sql.parse.statements import parse_query

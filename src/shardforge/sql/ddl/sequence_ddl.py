@@ -60,6 +60,7 @@ async def create_sequence(ddl: Ddl, node: Node) -> str:
         owner=ddl.owner,
         storage_id=oid,
         temporary_session=schema.temporary_session,
+        unlogged=relation.get("relpersistence") == "u",
     )
     sequence = apply_options(ddl, sequence, definition_options(options), created=True)
     given = options_by_name(options)

@@ -1,6 +1,6 @@
 """What a statement needs of the relations that it names, checked before it locks or rewrites anything.
 
-Source: PostgreSQL 15, src/backend/commands/{tablecmds,lockcmds,vacuum,trigger}.c.
+Source: PostgreSQL 15, src/backend/commands/{tablecmds,vacuum,trigger}.c.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import CHECKPOINT
 from shardforge.sql.catalog.snapshot import IndexRelation
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, strings
 
@@ -47,9 +46,6 @@ def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
     elif name == "TruncateStmt":
         for item in node["relations"]:
             _having(ddl, access, item["RangeVar"], "D")
-    elif name == "LockStmt" and ddl.ctx.in_block:
-        for item in node["relations"]:
-            _having(ddl, access, item["RangeVar"], _lock_rights(TableLockMode(int(node["mode"]))))
     elif name == "DropStmt" and node["removeType"] == "OBJECT_TRIGGER":
         for item in node["objects"]:
             *inside, table, _ = strings(item["List"]["items"])
@@ -72,13 +68,6 @@ def _having(ddl: Ddl, access: Access, node: Node, rights: str) -> None:
     found = find(ddl, node)
     if isinstance(found, (Table, View, Sequence)):
         access.require(found, rights)
-
-
-def _lock_rights(mode: TableLockMode) -> str:
-    """The rights of which one is needed to lock a table."""
-    if mode is TableLockMode.ACCESS_SHARE:
-        return "r"
-    return "awdD" if mode is TableLockMode.ROW_EXCLUSIVE else "wdD"
 
 
 def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:

@@ -45,7 +45,7 @@ from shardforge.sql.execute.key_types import check_comparable
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import RECORD_OIDS
 from shardforge.turns import breathe
 
 INT8 = 20
@@ -195,12 +195,17 @@ async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, colum
         storage_id=oid,
         temporary_session=table.temporary_session,
         identity=bool(wanted.identity),
+        unlogged=table.unlogged,
     )
     options = [
         option
         for option in wanted.identity_options
         if option["DefElem"]["defname"] not in ("sequence_name", "owned_by")
     ]
+    for option in list(options):
+        if option["DefElem"]["defname"] in ("logged", "unlogged"):
+            base = replace(base, unlogged=option["DefElem"]["defname"] == "unlogged")
+            options.remove(option)
     return apply_options(ddl, base, options, created=True, identity=bool(wanted.identity))
 
 
@@ -322,7 +327,7 @@ def require_order(type_oid: int, method: str = "btree") -> None:
     """42704 (or 0A000) for a type whose values cannot be keys of such an index."""
     if can_be_key(type_oid) or (method in ("gist", "spgist", "brin") and is_shape(type_oid)):
         return
-    if type_oid in COMPOSITE_OIDS and method in ("btree", "hash"):
+    if type_oid in RECORD_OIDS and method in ("btree", "hash"):
         return  # as in PostgreSQL, a field without an order fails when a value is indexed
     found = type_by_oid(type_oid)
     if default_class(method, type_oid) is not None:

@@ -9,7 +9,7 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.typenames import WrittenType, type_below_domain
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import position_of, shown, split_name, strings
 from shardforge.sql.types.registry import (
@@ -63,7 +63,7 @@ def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
     if not supported(oid):
         what = f"type {found.display}" if row is None else f"a column of the row type of table {row.name}"
         raise unsupported(what, position=position)
-    for field in () if row is None else row.columns:
+    for field in () if row is None else fields_of(row):
         require_storable(ddl, field.type_oid, position)
 
 

@@ -6,24 +6,22 @@ the view means. Source: PostgreSQL 15, src/backend/commands/view.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
-from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Schema, Table, View
-from shardforge.sql.catalog.object_names import objects_named
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import type_below
+from shardforge.sql.bind import tree
+from shardforge.sql.catalog.descriptors import Column, Schema, View
+from shardforge.sql.ddl.attribute_changes import check_not_member, values_follow
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import output_collation
 from shardforge.sql.ddl.names import checked_name, creation_schema, strings, temporary_schema
+from shardforge.sql.ddl.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.view_options import read_view_options, with_options
 from shardforge.sql.ddl.view_query import resolve_query, stored_text
-from shardforge.sql.pgdata import EXTENSION_OIDS
 from shardforge.sql.types.registry import format_type
 
 _CHECKS: Final = {"LOCAL_CHECK_OPTION": "local", "CASCADED_CHECK_OPTION": "cascaded"}
@@ -90,46 +88,6 @@ def _columns(bound: tree.Query, aliases: list[str]) -> tuple[Column, ...]:
     return tuple(columns)
 
 
-def columns_used(catalog: CatalogSnapshot, bound: tree.BoundStatement, used: set[int]) -> Iterator[tuple[int, int]]:
-    """(relation, column) of what a query reads of these relations, also from rows that functions return."""
-
-    def columns_of_type(type_oid: int) -> list[tuple[int, int]]:
-        row = catalog.row_type(type_oid)
-        if not isinstance(row, Table) or row.id not in used:
-            return []
-        return [(row.id, column.id) for column in row.columns if not column.dropped and not column.hidden]
-
-    read = {part.column for part in walk.nodes(bound) if isinstance(part, tree.ColumnRef)}
-    for part in walk.nodes(bound):
-        if isinstance(part, tree.Scan) and part.table.id in used:
-            yield from ((part.table.id, attnum) for _, attnum in part.columns if attnum > 0)
-        elif isinstance(part, tree.FunctionScan):
-            for function, ids in zip(part.functions, part.columns, strict=True):
-                returned = zip(ids, columns_of_type(function.type), strict=False)
-                yield from (column for column_id, column in returned if column_id in read)
-        elif isinstance(part, tree.FieldSelect):
-            yield from columns_of_type(part.arg.type)[part.offset : part.offset + 1]
-
-
-def types_used(bound: tree.BoundStatement, query: str) -> tuple[int, ...]:
-    """The enums that a query's columns and expressions are of, and the objects of text search and collations that it
-    names. `query`: its text, with the names resolved."""
-    found = objects_named(query)
-    types: set[int] = set()
-    for part in walk.nodes(bound):
-        if isinstance(getattr(part, "type", None), int):
-            types |= {part.type, getattr(part, "domain", 0)}
-        if getattr(part, "proc", 0) in EXTENSION_OIDS:
-            found.add(part.proc)
-    return tuple(sorted(found.union(*map(type_below, types))))
-
-
-def routines_used(bound: tree.BoundStatement) -> tuple[int, ...]:
-    """The functions of users that a query calls."""
-    calls = (part for part in walk.nodes(bound) if isinstance(part, tree.Call | tree.AggregateCall))
-    return tuple(sorted({call.proc for call in calls if call.proc >= FIRST_USER_OID}))
-
-
 async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> None:
     old = ddl.catalog.relation_in(schema, view.name)
     if old is None:
@@ -144,23 +102,24 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
     _check_replacement(old, view)
     if old.id in _all_used(ddl, view):
         raise QueryError(f'infinite recursion detected in rules for relation "{view.name}"', "42P17")
-    await ddl.put(
-        replace(
-            view,
-            id=old.id,
-            type_oid=old.type_oid,
-            array_type_oid=old.array_type_oid,
-            owner=old.owner,
-            comment=old.comment,
-            column_comments=old.column_comments,
-            acl=old.acl,
-            column_acls=old.column_acls,
-            columns=_with_defaults(view.columns, old.columns),
-            triggers=old.triggers,
-            rules=old.rules,
-            version=old.version + 1,
-        )
+    check_not_member(ddl, old, view.columns)
+    view = replace(
+        view,
+        id=old.id,
+        type_oid=old.type_oid,
+        array_type_oid=old.array_type_oid,
+        owner=old.owner,
+        comment=old.comment,
+        column_comments=old.column_comments,
+        acl=old.acl,
+        column_acls=old.column_acls,
+        columns=_with_defaults(view.columns, old.columns),
+        triggers=old.triggers,
+        rules=old.rules,
+        version=old.version + 1,
     )
+    async with values_follow(ddl, old, view.columns) if len(view.columns) > len(old.columns) else nullcontext():
+        await ddl.put(view)
 
 
 def _with_defaults(columns: tuple[Column, ...], old: tuple[Column, ...]) -> tuple[Column, ...]:

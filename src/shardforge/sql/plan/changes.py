@@ -21,7 +21,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.nodes import Membership, Partitions, Referenced, ReferencedParts, Referencing, TableChange
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import RECORD_OIDS
 
 
 class ChangePlanner:
@@ -183,7 +183,7 @@ class ChangePlanner:
         return Partitions(FamilyMap(table.id), (owner,), changes, attnums)
 
     def _domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
-        checked = [c for c in table.columns if (c.domain or c.type_oid in COMPOSITE_OIDS) and not c.dropped]
+        checked = [c for c in table.columns if (c.domain or c.type_oid in RECORD_OIDS) and not c.dropped]
         if not checked:
             return ()
         shared = Shared(BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT))

@@ -34,7 +34,7 @@ from shardforge.sql.session.copy_encoded import EncodedRows
 from shardforge.sql.session.copy_in import PIECE_BYTES, CopyIn, Insertion
 from shardforge.sql.session.copy_lines import LineReader
 from shardforge.sql.types.encodings import UTF8
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, element_of
+from shardforge.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
 from shardforge.turns import paced
 from shardforge.txn.coordinator import Isolation
 
@@ -65,7 +65,7 @@ def fits(into: Insertion) -> bool:
         or table.partitioning is not None
         or any(column.generated for column in table.columns if not column.dropped)
         or any(_needs_catalog(column.type_oid) for column in into.columns)
-        or any(column.type_oid in COMPOSITE_OIDS for column in table.columns if not column.dropped)
+        or any(column.type_oid in RECORD_OIDS for column in table.columns if not column.dropped)
         or into.executable.changes_rows
     )
 

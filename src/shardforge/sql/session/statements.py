@@ -18,7 +18,7 @@ from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import compile_plan
 from shardforge.sql.parse import Statement
-from shardforge.sql.parse.statements import LONG_TEXT
+from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.session import rules
 from shardforge.sql.session.prepared import Prepared
@@ -181,7 +181,26 @@ def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[l
 def is_planned(node: dict[str, Any]) -> bool:
     """Whether a statement is bound and planned; the session carries out all others itself."""
     name, inner = next(iter(node.items()))
+    if name == "UpdateStmt":
+        return constraints_to_revalidate(node) is None
     return name in PLANNABLE and not (name == "SelectStmt" and "intoClause" in inner)
+
+
+def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
+    """For `UPDATE pg_constraint SET convalidated = false`, a query for each row's table and oid; else None."""
+    update = node.get("UpdateStmt")
+    if update is None or update["relation"]["relname"] != "pg_constraint":
+        return None
+    relation, [target, *others] = update["relation"], [item["ResTarget"] for item in update["targetList"]]
+    plain = not others and update.keys() <= {"relation", "targetList", "whereClause"}
+    if not plain or relation.get("schemaname", "pg_catalog") != "pg_catalog" or target["name"] != "convalidated":
+        return None
+    constant = target["val"].get("A_Const", {})
+    if "boolval" not in constant or constant["boolval"].get("boolval"):
+        return None
+    select = parse_query("SELECT conrelid, oid")["SelectStmt"]
+    source = {"fromClause": [{"RangeVar": {**relation, "schemaname": "pg_catalog"}}]}
+    return {"SelectStmt": {**select, **source, **{key: update[key] for key in update.keys() & {"whereClause"}}}}
 
 
 def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
@@ -189,7 +208,7 @@ def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
     name, inner = next(iter(node.items()))
     if name == "SelectStmt" and "intoClause" in inner:
         return {name: {key: value for key, value in inner.items() if key != "intoClause"}}
-    query: dict[str, Any] | None = inner.get("query") if name in _CARRIERS else None
+    query: dict[str, Any] | None = inner.get("query") if name in _CARRIERS else constraints_to_revalidate(node)
     return query
 
 

@@ -25,6 +25,7 @@ from shardforge.sql.session import (
     prepared_sql,
     read_only,
     restricted,
+    revalidation,
     rules,
     set_constraints,
     shard_view,
@@ -109,6 +110,8 @@ def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitabl
     ((name, node),) = prepared.node.items()
     if session.settings.restricted:
         restricted.check_statement(name, node)
+    if name == "UpdateStmt" and prepared.steps is None:  # no rules hold for it
+        return revalidation.run(session, prepared, params)
     function = _TABLE.get(name)
     if function is not None:
         return function(session, node, prepared, params)

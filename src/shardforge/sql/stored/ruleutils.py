@@ -27,7 +27,7 @@ from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, s
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
-from shardforge.storedtypes import ENUM_OIDS, is_composite
+from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
@@ -157,7 +157,7 @@ class _Printer:
                 text = f"ARRAY[{self._list(e.elements)}]"
                 return text if e.elements else f"{text}::{format_type(e.type, -1)}"
             case tree.RowExpr():
-                return f"ROW({self._list(e.args)})" + (f"::{format_type(e.type)}" if is_composite(e.type) else "")
+                return f"ROW({self._list(e.args)})" + (f"::{format_type(e.type)}" if e.type in COMPOSITE_OIDS else "")
             case tree.FieldSelect():
                 return self._field(e)
             case tree.Subscript():

@@ -22,7 +22,7 @@ from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeS
 from shardforge.sql.types.registry import apply_typmod, codec
 from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array, Record
-from shardforge.storedtypes import COMPOSITE_OIDS
+from shardforge.storedtypes import RECORD_OIDS
 from shardforge.turns import breathe, parts
 
 _QUOTED = re.compile(r'["\\(),\s]')
@@ -242,7 +242,7 @@ def session_type(settings: TypeSettings, oid: int) -> str:
 
 def changed_records(value: Any, oid: int, change: Callable[[Record, int], Record]) -> Any:
     """The value with `change(record, its type)` in place of each composite value in it, the innermost first."""
-    if value is None or oid not in COMPOSITE_OIDS:
+    if value is None or oid not in RECORD_OIDS:
         return value
     if isinstance(value, Array):
         elements = [changed_records(item, oid - 1, change) for part in parts(value.elements) for item in part]

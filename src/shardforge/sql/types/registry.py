@@ -24,7 +24,15 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Input, Output, SqlType, TypeSettings
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, element_of, is_composite, range_of, subtype_of
+from shardforge.storedtypes import (
+    ENUM_OIDS,
+    RECORD_OIDS,
+    ROW_OIDS,
+    element_of,
+    is_composite,
+    range_of,
+    subtype_of,
+)
 
 _FAMILIES: dict[str, tuple[int, ...]] = {
     "boolean": (oids.BOOL,),
@@ -174,7 +182,7 @@ def find_type(oid: int) -> SqlType | None:
     if oid < ROW_OIDS.start:
         return _TYPES.get(oid)
     if oid < ENUM_OIDS.start:
-        return _composite_type(oid) if oid in COMPOSITE_OIDS else _row_type(oid) if oid in ROW_OIDS else None
+        return _composite_type(oid) if oid in RECORD_OIDS else None
     return _enum_type(oid) if oid in ENUM_OIDS else _range_type(oid)
 
 
@@ -194,13 +202,6 @@ def _composite_type(oid: int) -> SqlType:
         display = f"{STORED_COMPOSITE}{element}[]"
         return SqlType(oid, f"_composite_{element}", display, -1, "A", False, element, 0, "b")
     return SqlType(oid, f"composite_{oid}", f"{STORED_COMPOSITE}{oid}", -1, "C", False, 0, oid + 1, "c")
-
-
-@cache
-def _row_type(oid: int) -> SqlType:
-    if oid % 2:
-        return SqlType(oid, f"_row_{oid - 1}", f"{UNNAMED}[]", -1, "A", False, oid - 1, 0, "b")
-    return SqlType(oid, f"row_{oid}", UNNAMED, -1, "C", False, 0, oid + 1, "c")
 
 
 def is_row_type(oid: int) -> bool:
@@ -226,7 +227,7 @@ def _range_type(oid: int) -> SqlType | None:
 def stored_type(name: str) -> SqlType | None:
     """The type of users that stored text means by a name in pg_catalog: enum_, range_ or composite_, and its oid."""
     kind, _, digits = name.partition("_")
-    if kind not in ("enum", "range", "composite") or not digits.isdecimal() or int(digits) < COMPOSITE_OIDS.start:
+    if kind not in ("enum", "range", "composite") or not digits.isdecimal() or int(digits) < RECORD_OIDS.start:
         return None
     found = find_type(int(digits))
     return found if found is not None and found.name == name else None

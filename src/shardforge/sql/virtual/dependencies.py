@@ -226,6 +226,8 @@ def _partition_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
 
 def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
     yield from _partition_depends(ctx, table)
+    if table.of_type:
+        yield _depends(CLASS, table.id, TYPE, table.of_type, "n")
     for column in table.columns:
         text = column.generated if column.generated is not None else column.default
         if text is None or column.dropped:

@@ -144,7 +144,7 @@ def _system_classes() -> tuple[Record, ...]:
 
 def persistence(relation: Any) -> str:
     """pg_class.relpersistence."""
-    return "t" if relation.temporary_session else "u" if isinstance(relation, Table) and relation.unlogged else "p"
+    return "t" if relation.temporary_session else "p" if isinstance(relation, View) or not relation.unlogged else "u"
 
 
 @rows_of("pg_class")
@@ -177,6 +177,7 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
             yield _class(
                 **common,
                 reltype=relation.type_oid,
+                reloftype=relation.of_type,
                 relam=0 if relation.partitioning else HEAP,
                 relkind=_table_kind(relation),
                 relispartition=relation.bound is not None,

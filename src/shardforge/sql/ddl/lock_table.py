@@ -1,0 +1,87 @@
+"""LOCK TABLE: of tables with their descendants, and of views with all that they read.
+
+Source: PostgreSQL 15, src/backend/commands/lockcmds.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardforge.errors import QueryError, TransactionError
+from shardforge.sql.bind.families import children_of
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bind.rights import reads_as_reader
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.privileges import Access, access_of
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, missing
+from shardforge.sql.parse.statements import parse_query
+
+
+async def lock_table(ddl: Ddl, node: Node) -> str:
+    """LOCK TABLE. Raises: 25P01, 42P01, 42809, 42501, 55P03."""
+    if not ddl.ctx.in_block and not ddl.ctx.in_body:
+        raise TransactionError("LOCK TABLE can only be used in transaction blocks", "25P01")
+    locking = _Locking(ddl, TableLockMode(int(node["mode"])), nowait=bool(node.get("nowait")))
+    for item in node["relations"]:
+        found = find(ddl, item["RangeVar"])
+        if found is None:
+            raise missing(ddl, item["RangeVar"])
+        if not isinstance(found, Table | View):
+            raise QueryError(f'cannot lock relation "{found.name}"', "42809")
+        await locking.lock(found, ddl.ctx.access, below=bool(item["RangeVar"].get("inh")))
+    return "LOCK TABLE"
+
+
+class _Locking:
+    """Locks relations in one mode."""
+
+    def __init__(self, ddl: Ddl, mode: TableLockMode, *, nowait: bool) -> None:
+        self._ddl = ddl
+        self._mode = mode
+        self._nowait = nowait
+        self._views: set[int] = set()
+        """The views whose queries have been followed."""
+
+    async def lock(self, found: Table | View, access: Access | None, *, below: bool) -> None:
+        """Lock a relation with the rights of `access`, and with `below` its descendants, which take no rights."""
+        ddl = self._ddl
+        if access is not None:
+            access.require(found, _rights(self._mode))
+        owner, timeout_ms = ddl.ctx.lock_owner, ddl.transaction.lock_timeout_ms
+        await ddl.store.locks.acquire(
+            owner, found.id, self._mode, timeout_ms=timeout_ms, nowait=self._nowait, name=found.name
+        )
+        ddl.ctx.catalog = ddl.store.refresh(ddl.catalog)
+        now = ddl.catalog.relation_by_id(found.id)
+        if isinstance(now, View) and now.id not in self._views:
+            self._views.add(now.id)
+            await self._lock_sources(now)
+        elif isinstance(now, Table) and below:
+            for part in (*partitions_of(ddl.catalog, now), *children_of(ddl.catalog, now)):
+                await self.lock(part, None, below=True)
+
+    async def _lock_sources(self, view: View) -> None:
+        ddl = self._ddl
+        access = ddl.ctx.access if reads_as_reader(view) else access_of(ddl.catalog, ddl.catalog.role_by_id(view.owner))
+        for node in _range_vars(parse_query(view.query)):
+            found = find(ddl, node) if "schemaname" in node else None  # a stored query names only WITH queries without
+            if isinstance(found, View) or (isinstance(found, Table) and found.query is None):
+                await self.lock(found, access, below=bool(node.get("inh")))
+
+
+def _rights(mode: TableLockMode) -> str:
+    """The rights of which one is needed to lock a relation."""
+    if mode is TableLockMode.ACCESS_SHARE:
+        return "r"
+    return "awdD" if mode is TableLockMode.ROW_EXCLUSIVE else "wdD"
+
+
+def _range_vars(node: object) -> Iterator[Node]:
+    if isinstance(node, dict):
+        if "RangeVar" in node:
+            yield node["RangeVar"]
+        node = list(node.values())
+    for child in node if isinstance(node, list) else ():
+        yield from _range_vars(child)
