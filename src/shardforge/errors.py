@@ -145,6 +145,15 @@ def too_deep() -> QueryError:
     return QueryError("stack depth limit exceeded", "54001", hint="The statement is nested too deeply.")
 
 
+def disk_full(which: str) -> StorageError:
+    """The error of a write that is refused because disks are full."""
+    return StorageError(
+        f"could not store more data: {which}",
+        "53100",
+        hint="Delete data, or give the disk more space. Reads, DELETE, TRUNCATE and DROP go on.",
+    )
+
+
 def serialization_failure(detail: str = "", *, cause: str = "update") -> TransactionError:
     """The error for a transaction that must be retried from its start."""
     return TransactionError(

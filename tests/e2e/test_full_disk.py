@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from shardforge.adapters.blocking import ThreadBlocking
+from shardforge.adapters.clock import SystemClock
+from shardforge.config import Config
+from shardforge.errors import DatabaseError
+from shardforge.node.space import DiskWatch
+from shardforge.storage.layout import DataDirectory
+from shardforge.txn.coordinator import Isolation
+from shardforge.txn.store import Store, open_store
+from tests.e2e import full_disk_harness
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.full_disk_harness import NoDiskError, fill
 from tests.e2e.servers import ServerProcess
 
 pytestmark = pytest.mark.e2e
 
-SIZE = "80m"
+MEGABYTES = 80
 LARGER = "200m"
 RESUMED_SECONDS = 10.0
 
@@ -25,21 +37,11 @@ RESUMED_SECONDS = 10.0
 @contextmanager
 def small_disk(folder: Path) -> Iterator[Path]:
     """A file system in memory. Skips the test where none can be mounted."""
-    folder.mkdir(parents=True)
-    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "tmpfs", str(folder)], check=False)
-    if mounted.returncode:
-        pytest.skip("mounting a file system takes more rights")
     try:
-        yield folder
-    finally:
-        subprocess.run(["umount", "-l", str(folder)], check=True)
-
-
-def fill(disk: Path) -> None:
-    """Take every byte, and what is given back at once."""
-    with (disk / "filler").open("wb", buffering=0) as file, suppress(OSError):
-        while file.write(b"x" * 4096):
-            pass
+        with full_disk_harness.small_disk(folder, MEGABYTES) as disk:
+            yield disk
+    except NoDiskError:
+        pytest.skip("mounting a file system takes more rights")
 
 
 def enlarge(disk: Path) -> None:
@@ -100,6 +102,57 @@ def test_a_lone_node_reads_and_deletes_on_a_full_disk_and_writes_again_when_ther
                 assert connection.execute("SELECT count(*) FROM kept").fetchone() == (there + 1 - 110,)
         finally:
             node.kill()
+
+
+@asynccontextmanager
+async def store_on(disk: Path) -> AsyncIterator[Store]:
+    directory, blocking = DataDirectory.open(disk / "data", node_id=1, cluster_name="shardforge"), ThreadBlocking(4)
+    store = await open_store(directory, Config(), SystemClock(), blocking)
+    watch = DiskWatch(store.host, directory, blocking, SystemClock())
+    await watch.start()
+    try:
+        async with asyncio.timeout(30):
+            yield store
+    finally:
+        await watch.stop()
+        await store.close()
+        blocking.close()
+        directory.close()
+
+
+async def commit(store: Store, key: bytes, value: bytes | None) -> None:
+    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
+    transaction.delete(key, blind=True) if value is None else transaction.put(key, value, blind=True)
+    await transaction.commit()
+
+
+async def test_deletes_go_on_after_a_flush_that_found_no_room(tmp_path: Path) -> None:
+    """RocksDB takes no writes from then on, until 64 MB are free."""
+    value = random.Random(1).randbytes(500_000)
+    with small_disk(tmp_path / "disk") as disk:
+        async with store_on(disk) as store:
+            await commit(store, b"h kept", value)
+            await commit(store, b"h gone", b"small")
+            replica = store.router.shard_of(b"h kept").replica
+            fill(disk)
+            with pytest.raises(Exception, match="No space left"):
+                replica.engine._database.flush(wait=True)
+            await commit(store, b"h gone", None)
+            assert await store.coordinator.read_latest(b"h gone") is None
+            assert await store.coordinator.read_latest(b"h kept") == value
+            assert replica.leader_term, "it went on without a stop"
+
+
+async def test_a_value_that_finds_no_room_in_the_log_is_refused_and_keeps_nobody_waiting(tmp_path: Path) -> None:
+    with small_disk(tmp_path / "disk") as disk:
+        async with store_on(disk) as store:
+            await commit(store, b"h gone", b"small")
+            fill(disk)
+            with pytest.raises(DatabaseError):
+                await commit(store, b"h large", bytes(2 << 20))
+            fill(disk)  # what the node has given back of its reserve
+            await commit(store, b"h gone", None)
+            assert await store.coordinator.read_latest(b"h large") is None
 
 
 def test_a_cluster_goes_on_when_the_disk_of_its_leading_node_is_full(tmp_path: Path) -> None:

@@ -53,3 +53,14 @@ def test_a_replica_that_is_still_being_copied_is_no_problem() -> None:
     health = Health()
     for second in range(60):
         assert health.look(group(100, ReplicaState(100), ReplicaState(100), ReplicaState(0)), ALL, second) == []
+
+
+def test_a_lone_leader_that_applies_nothing_of_its_log_is_named() -> None:
+    health = Health()
+
+    def look(applied: int, last: int, now: float) -> list[str]:
+        return health.look({SHARD: GroupState(applied, (ONE,), {ONE: ReplicaState(applied, last=last)})}, (ONE,), now)
+
+    assert look(7, 7, 0) == look(7, 7, 100) == look(7, 9, 200) == look(8, 12, 209) == look(8, 12, 218) == []
+    assert look(8, 12, 220) == ["shard 1, node 1: has applied nothing for 11 s; 4 entries wait"]
+    assert look(9, 12, 221) == ["shard 1, node 1: well again"]

@@ -19,7 +19,7 @@ from shardforge.storage.large_values import is_stub
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_waits import LEVEL0_FILES_MAX
+from shardforge.storage.rocksdb_options import LEVEL0_FILES_MAX
 from shardforge.storage.sorted_files import plain_pairs
 
 Open = Callable[[Path], Engine]
@@ -401,15 +401,17 @@ def test_others_run_while_an_engine_that_closes_waits_for_the_compaction_of_anot
     assert looks > 5
 
 
-def test_a_flush_is_not_begun_where_it_would_wait_for_a_compaction(tmp_path: Path) -> None:
+def test_many_files_in_level_0_slow_writers_down_and_stop_neither_them_nor_a_flush(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20), "none")
     engine.keep_files()
-    for _ in range(LEVEL0_FILES_MAX):
-        engine.write([(b"a", bytes(100_000))])
+    rates = []
+    for _ in range(2 * LEVEL0_FILES_MAX):
+        engine.write([(b"a", b"")])
         engine.flush()
-    engine.write([(b"a", bytes(100_000))])
-    engine.begin_flush()
-    assert engine.memtable_bytes() > 100_000
+        rates.append(engine.write_rate())
+    assert rates == sorted(rates, reverse=True)
+    assert rates.count(math.inf) == LEVEL0_FILES_MAX - 1
+    assert rates[-1] >= 1 << 20
     engine.close()
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from shardforge.storage.space import NAME, Disk, Pressure, pressure_of, reserve_size
+from shardforge.storage.space import NAME, Disk, Pressure, full_mark, pressure_of, reserve_size
 
 GB = 1 << 30
 TOTAL = 100 * GB
@@ -22,7 +22,7 @@ def test_the_marks_come_before_the_end_and_heed_what_is_still_to_be_written() ->
 
 
 def test_a_disk_at_the_mark_does_not_waver() -> None:
-    free = 2 * reserve_size(TOTAL)
+    free = full_mark(TOTAL, 0)
     assert pressure_of(free, TOTAL, 0, Pressure.LOW) is Pressure.LOW
     assert pressure_of(free, TOTAL, 0, Pressure.FULL) is Pressure.FULL
 
@@ -38,7 +38,7 @@ def test_the_reserve_is_held_given_back_when_nothing_else_is_left_and_made_anew(
 
     def statvfs(_: object) -> object:
         free = max(0, total - taken - held())
-        return SimpleNamespace(f_blocks=total, f_frsize=1, f_bavail=free)
+        return SimpleNamespace(f_blocks=total, f_frsize=1, f_bavail=free, f_files=0)
 
     monkeypatch.setattr(os, "statvfs", statvfs)
     disk = Disk(tmp_path)
@@ -46,8 +46,13 @@ def test_the_reserve_is_held_given_back_when_nothing_else_is_left_and_made_anew(
     assert held() == size
     taken = total - size
     assert disk.look() == (Pressure.FULL, size, total)
-    assert not reserve.exists()
+    assert held() == size // 2
     assert disk.look() == (Pressure.FULL, size, total), "deletes have that much"
+    taken = total - held()
+    assert disk.look().pressure is Pressure.FULL
+    assert held() == size // 2, "another program would take this too"
+    disk.release(1 << 20)
+    assert held() == size // 2 - (1 << 20)
     taken = 0
     assert disk.look().pressure is Pressure.OK
     assert held() == size

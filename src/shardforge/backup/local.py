@@ -197,6 +197,7 @@ class LocalCluster:
             if await outcome is not Outcome.APPLIED:
                 left += piece
         if left:
+            self._coordinator.check_room()
             await self._instance.clock.sleep(RETRY_SECONDS)
         return sorted(left)
 

@@ -1,4 +1,4 @@
-"""Which replicas do not do what they are there for, and why: damaged, stopped, silent, or far behind for long.
+"""Which replicas do not do what they are there for, and why: damaged, stopped, silent, stuck, or far behind.
 
 A replica is behind as long as it has not applied what its leader had applied when that was looked at last; so one that
 keeps up under load is never behind for long, however many entries it lacks.
@@ -25,6 +25,8 @@ class ReplicaState(NamedTuple):
     applied: int
     failure: str = ""
     damage: str = ""
+    last: int = 0
+    """The newest entry of its log."""
 
 
 class GroupState(NamedTuple):
@@ -51,6 +53,8 @@ class Health:
         self.working: dict[ShardId, set[NodeId]] = {}
         """Whose replicas vote and answer, damaged ones included."""
         self._awaited: dict[tuple[ShardId, NodeId], _Awaited] = {}
+        self._stuck: dict[tuple[ShardId, NodeId], _Awaited] = {}
+        """The replicas whose logs have more than they have applied, and since when they stand at that entry."""
 
     def look(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
         """Look at every replica; what has changed since the last time, in words."""
@@ -59,6 +63,7 @@ class Health:
             for shard, group in groups.items()
         }
         awaited, self._awaited = self._awaited, {}
+        stuck, self._stuck = self._stuck, {}
         found: Problems = {}
         for shard, group in groups.items():
             for node, replica in group.replicas.items():
@@ -68,6 +73,12 @@ class Health:
                 self._awaited[shard, node] = before
                 lone = set(group.replicas) | set(group.voters) == {node}
                 problem = _problem(replica, group.applied, now - before.since, lone=lone) if node in alive else ""
+                if node in alive and 0 < replica.applied < replica.last:
+                    at = stuck.get((shard, node))
+                    at = self._stuck[shard, node] = (
+                        at if at and at.entry == replica.applied else _Awaited(replica.applied, now)
+                    )
+                    problem = problem or _stuck(replica, now - at.since)
                 if problem:
                     found.setdefault(shard, {})[node] = problem
             for node in set(group.voters) - set(alive):
@@ -85,6 +96,13 @@ def _problem(replica: ReplicaState, applied: int, behind_seconds: float, *, lone
     if replica.applied and behind_seconds > BEHIND_SECONDS:  # one that has nothing yet is being copied
         return f"behind for {behind_seconds:.0f} s, by {applied - replica.applied} entries"
     return ""
+
+
+def _stuck(replica: ReplicaState, seconds: float) -> str:
+    """A leader is never behind, so only its own log tells that it does not go on."""
+    if seconds <= BEHIND_SECONDS:
+        return ""
+    return f"has applied nothing for {seconds:.0f} s; {replica.last - replica.applied} entries wait"
 
 
 def _changes(before: Problems, after: Problems) -> list[str]:

@@ -58,6 +58,9 @@ from shardforge.txn.closed import Closed, closed_now
 from shardforge.txn.store import Store
 
 ROUND_SECONDS = 0.5
+HURRY_SECONDS = 0.05
+FILL_RATE = 500e6
+"""Bytes a second: several times what writers can put on a disk."""
 BALANCE_SECONDS = 3.0
 """How often the controller looks whether replicas and leaders are spread evenly."""
 LOOK_SECONDS = 0.5
@@ -143,6 +146,8 @@ class ClusterController:
         return closed_now(self._store.oracle.last, self._store.participants)
 
     def _on_change(self, _replica: Replica) -> None:
+        if self._host.disk.full and not self._store.coordinator.full and self._host.alone:
+            self._look_for_room(self.shards())  # at once: its replicas refuse writes, whose clients ask for the reason
         self.wake()
 
     def wake(self) -> None:
@@ -273,6 +278,7 @@ class ClusterController:
     def _look_for_room(self, sights: Iterable[ShardSight]) -> None:
         """Refuse what makes data grow while some shard has no majority with room for it."""
         full = self._full()
+        self._store.garbage.others_lack_space = any(report.pressure for report in self.reports.values())
         stuck = any(
             2 * sum(node not in full for node in sight.members.voters) <= len(sight.members.voters) for sight in sights
         )
@@ -292,7 +298,7 @@ class ClusterController:
     async def _ask(self, node: NodeId) -> None:
         try:
             report = await self._peering.calls.to(node, REPORT, (self._peering.book, self._closed()))
-            if node not in self.reports:
+            if node not in self.reports or self.reports[node].pressure != report.pressure:
                 self._changed.set()
             self.reports[node] = report
             self._unheard.discard(node)
@@ -343,10 +349,15 @@ class ClusterController:
             except DatabaseError as error:
                 log.warning("the cluster could not be looked after: %s", error)
             try:
-                async with asyncio.timeout(ROUND_SECONDS):
+                async with asyncio.timeout(self._pause()):
                     await self._changed.wait()
             except TimeoutError:
                 continue
+
+    def _pause(self) -> float:
+        """The seconds until the next round: fewer where writers could fill another node's disk meanwhile."""
+        left = [one.free_bytes for one in self.reports.values() if one.disk_bytes and one.pressure < Pressure.FULL]
+        return max(HURRY_SECONDS, min([ROUND_SECONDS, *(free / FILL_RATE for free in left)]))
 
     def shards(self) -> list[ShardSight]:
         """Every shard, as far as it can be told of."""
@@ -422,7 +433,7 @@ class ClusterController:
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
             for one in report.shards:
-                state = ReplicaState(one.applied, one.failure, report.damaged.get(one.shard, ""))
+                state = ReplicaState(one.applied, one.failure, report.damaged.get(one.shard, ""), one.last)
                 replicas.setdefault(one.shard, {})[node] = state
             for shard, damage in report.damaged.items():
                 replicas.setdefault(shard, {}).setdefault(node, ReplicaState(0, "it could not be opened", damage))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Blocking, Clock
@@ -17,8 +18,10 @@ from shardforge.storage.space import Disk, Pressure, Space
 LOOK_SECONDS = 1.0
 HURRY_SECONDS = 0.2
 """The same while there is little room."""
-CLEAN_SECONDS = 5.0
+CLEAN_SECONDS = 2.0
 """How often is cleaned up while there is little room."""
+STAY_SECONDS = 1.0
+"""How long the disk counts as full, or nearly so, once it was: flushes and compactions make its figures jump."""
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
@@ -39,16 +42,19 @@ class DiskWatch:
         self._disk = Disk(directory.path)
         self._blocking = blocking
         self._clock = clock
-        self._cleaned_at = float("-inf")
+        self._cleaned_at = self._worse_at = float("-inf")
+        self._looking = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Look once, and go on looking."""
-        await self._look()
+        await self.look()
+        self._host.disk.watch = self
         self._task = asyncio.create_task(self._run(), name="disk")
 
     async def stop(self) -> None:
         """Look no more."""
+        self._host.disk.watch = None
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -57,21 +63,51 @@ class DiskWatch:
         while True:
             await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else LOOK_SECONDS)
             try:
-                await self._look()
+                await self.look()
+                await self._clean()
             except (OSError, DatabaseError) as error:
-                log.warning("the disk's free space is not known: %s", error)
+                log.warning("the disk could not be cleaned up: %s", error)
 
-    async def _look(self) -> None:
-        before, unwritten = self._host.space.pressure, self._host.unwritten_bytes()
-        found = await self._blocking.run(lambda: self._disk.look(unwritten))
-        self._host.set_space(found)
+    async def look(self, *, refused: bool = False) -> None:
+        """Find out how full the disk is. `refused`: a write has just found no room."""
+        async with self._looking:  # an older figure must not replace a newer one
+            before, unwritten = self._host.space.pressure, self._host.unwritten_bytes()
+            stays = before if self._now() - self._worse_at < STAY_SECONDS else Pressure.OK
+            try:
+                found = await self._blocking.run(
+                    partial(self._disk.look, unwritten, Pressure.FULL if refused else stays)
+                )
+            except OSError as error:
+                log.warning("the disk's free space is not known: %s", error)
+                return
+            self._host.set_space(found, unwritten)
+            if refused or found.pressure > before:
+                self._worse_at = self._now()
         if found.pressure is not before:
             self._tell(found)
-        now = self._clock.monotonic_ns() / 1e9
-        if found.pressure and (now - self._cleaned_at > CLEAN_SECONDS or unwritten > found.free // 4):
-            self._cleaned_at = now
+
+    async def release(self, size: int) -> None:
+        """Give back so many bytes of the reserve."""
+        try:
+            await self._blocking.run(partial(self._disk.release, size))
+        except OSError as error:
+            log.warning("the reserve could not be given back: %s", error)
+
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
+    async def _clean(self) -> None:
+        """Give back the space of what was removed; where there is little room, also that of logs."""
+        host = self._host
+        shrinks = host.lacks_space() and self._now() - self._cleaned_at > CLEAN_SECONDS
+        if shrinks:
+            self._cleaned_at = self._now()
             await self._blocking.run(self._directory.forget_damaged)
-            await self._host.shrink()
+        for replica in host.replicas:
+            if host.find(replica.id) is replica and replica.is_whole:
+                await replica.compactions.look(lacks_space=host.lacks_space())
+                if shrinks:
+                    await replica.flush(shrink=True)
 
     @staticmethod
     def _tell(space: Space) -> None:

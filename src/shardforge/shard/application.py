@@ -66,6 +66,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 ABSORBED_KEPT = 100
 """So many shards that became a part of one are remembered in it; older ones are long removed everywhere."""
+RESOLVED_BYTES_MANY = 4096
 REFUSED_KEPT = 100_000
 """A leading node has fewer commands of one shard under way: so it can learn of each what became of it."""
 
@@ -109,7 +110,9 @@ class Application:
         "kept_from",
         "merged",
         "number",
+        "promised",
         "refused",
+        "removed",
         "sealed",
         "serving_term",
         "shard",
@@ -155,6 +158,10 @@ class Application:
         """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
         self.kept_from = Timestamp(0)
         """What `mvcc.kept_from` becomes, if this entry changes it."""
+        self.removed: list[Sequence[bytes]] = []
+        """Engine keys that it removes from files, each list of one kind."""
+        self.promised = 0
+        """By how many bytes it changes what later entries are sure to write: the values of intents."""
         self.decided: list[int] = []
         """The numbers of its commits that have one."""
 
@@ -200,6 +207,7 @@ class Application:
             data = encode_intent(Intent(txn, timestamp, floor, command.anchor, value))
             self._intents[key] = data
             self.batch.append(mvcc.put_intent(key, data))
+            self.promised += len(value or b"")
         return Outcome.APPLIED
 
     def _commit_record(self, command: CommitRecord) -> Outcome:
@@ -232,12 +240,20 @@ class Application:
         return Outcome.APPLIED
 
     def _resolve(self, command: Resolve | Link) -> Outcome:
+        before = self.promised
+        self._resolve_intents(command)
+        if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
+            self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
+        return Outcome.APPLIED
+
+    def _resolve_intents(self, command: Resolve | Link) -> None:
         values = self._prepared(command.txn)
         if values is not None:
             self.batch += [mvcc.put_intent(key, None) for key in command.keys]
+            self.promised -= sum([len(values.get(key) or b"") for key in command.keys])
             if command.timestamp:
                 self._put_versions([(key, values[key]) for key in command.keys], command.timestamp)
-            return Outcome.APPLIED
+            return
         for key in command.keys:
             data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
             if data is None:
@@ -247,6 +263,7 @@ class Application:
                 continue
             self._intents[key] = None
             self.batch.append(mvcc.put_intent(key, None))
+            self.promised -= len(found.value or b"")
             if found.pieces:
                 name = file_name(key, command.txn)
                 if command.timestamp:
@@ -254,7 +271,6 @@ class Application:
                 self.batch += [mvcc.put_piece(name, number, None) for number in range(found.pieces)]
             elif command.timestamp:
                 self._put_versions(((key, found.value),), command.timestamp)
-        return Outcome.APPLIED
 
     def _forget(self, command: Forget) -> Outcome:
         self._records[command.anchor, command.txn] = None
@@ -263,6 +279,8 @@ class Application:
 
     def _collect(self, command: Collect) -> Outcome:
         self.batch += [(key, None) for key in command.engine_keys]
+        if command.engine_keys:
+            self.removed.append(command.engine_keys)
         if command.deletions_since:
             # Of one key the newest tombstone comes first, and has to be written last.
             for key in reversed(command.engine_keys):

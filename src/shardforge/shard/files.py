@@ -36,7 +36,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
 from shardforge.storage.space import segment_size
-from shardforge.storage.wal import SEGMENT_SIZE, RaftLog
+from shardforge.storage.wal import RaftLog
 
 KEPT = "read-only"
 """The file that says that a shard is damaged, and that there is no other copy: removing it is a person's decision."""
@@ -77,9 +77,9 @@ class ShardFiles(Protocol):
         ...
 
     def renew(self, engine: Engine) -> Engine:
-        """Another engine over the files of a damaged one that takes no writes, as of its last flush: it takes them.
+        """An engine that takes writes, over the files of one that takes none any more, as of its last flush.
 
-        It rewrites no files, and counts as damaged.
+        If those are damaged, it rewrites no files and counts as damaged too.
         """
         ...
 
@@ -247,7 +247,7 @@ class DiskFiles:
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
         path, installing = self._data_folder()
-        log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal, SEGMENT_SIZE))
+        log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal))
         if log.repaired:
             self._directory.repaired.append(log.repaired)
         try:
@@ -264,7 +264,8 @@ class DiskFiles:
         """Another engine in the same folder. The first one is only read from now on."""
         assert isinstance(engine, RocksEngine)
         engine.retire()
-        renewed = self._engine(engine.path, damaged=True)
+        damaged = engine.damage is not None or self.kept is not None
+        renewed = RocksEngine(engine.path, self._memory, self._compression, damaged=damaged, roomy=not damaged)
         renewed.damage = engine.damage
         return renewed
 

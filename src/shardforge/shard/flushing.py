@@ -7,7 +7,7 @@ Invariant: the log is cut only behind what the engine has durable, and by the pu
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 
 from shardforge.errors import DatabaseError
@@ -15,16 +15,17 @@ from shardforge.ids import META_SHARD
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
+from shardforge.shard.room import lacks_room
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineError
-from shardforge.storage.files import NoSpaceError, is_full
+from shardforge.storage.engine import EngineClosedError, EngineError
+from shardforge.storage.files import is_full
+from shardforge.storage.space import file_size
 
-FLUSH_BYTES = 64 * 1024 * 1024
-"""The engine is flushed after so many logged bytes, however few the entries."""
-CLEARED_BYTES = FLUSH_BYTES // 64
-"""After so many when spans were emptied since the last flush: until the next one, looks for keys cost more."""
-LOG_BYTES_MAX = 4 * FLUSH_BYTES
+CLEARED_BYTES = 1 << 20
+"""After a span was emptied, a flush is due behind so many logged bytes: until then, looks for keys cost more."""
+LOG_FLUSHES = 4
+"""A log is cut when it holds the bytes of so many flushes."""
 AGAIN_NS = 1_000_000_000
 """How long after a flush that found no room another one begins."""
 
@@ -49,16 +50,15 @@ class Flushing:
         self._spare_log = spare_log
         self._keeps_logs = surroundings.keeps_logs
         self._cut = cut
-        self._failed = failed
+        self._stop = failed
         self._flushed = machine.applied
         self._cleared = machine.cleared
         self._bytes = 0
         self._cut_to = 0
         self._clock = surroundings.clock
-        self._can_flush = surroundings.can_flush
+        self._disk = surroundings.disk
         self._not_before_ns = 0
         self._task: asyncio.Task[None] | None = None
-        self._tidying: asyncio.Task[None] | None = None
 
     def logged(self, size: int) -> None:
         """So many bytes were written to the log."""
@@ -73,10 +73,10 @@ class Flushing:
         machine = self._machine
         due = (
             machine.applied - self._flushed >= self._options.flush_entries
-            or self._bytes >= FLUSH_BYTES
+            or self._bytes >= self._flush_bytes
             or (machine.cleared != self._cleared and self._bytes >= CLEARED_BYTES)
         ) and self._clock.monotonic_ns() >= self._not_before_ns
-        if due and (self._task is None or self._task.done()) and self._can_flush():
+        if due and (self._task is None or self._task.done()):
             self._task = asyncio.create_task(self.flush(), name=f"flush-{machine.id}")
 
     async def flush(self, *, shrink: bool = False) -> None:
@@ -84,24 +84,38 @@ class Flushing:
 
         `shrink`: also if it is not, and keep nothing for others.
         """
-        applied = self._machine.applied
-        self._bytes = 0
-        self._cleared = self._machine.cleared
-        options, log = self._options, self._log
+        machine = self._machine
+        applied = machine.applied
         try:
-            await self._blocking.run(self._machine.engine.flush)
-            self._flushed = applied
-            kept = applied - log.base_index
-            long = kept > options.log_entries_max or log.size > LOG_BYTES_MAX
-            cuts = (long or (shrink and kept > 0)) and not self._keeps_logs()
-            await self._copy_catalog(applied if cuts else log.base_index, shrink=shrink)
-            if cuts:
-                # Members that lag a little are sent entries, not the whole state.
-                spare = min(options.flush_entries, kept // 2) if self._spare_log() and not shrink else 0
-                self._cut_to = applied - spare
-                self._cut()
+            if applied != self._flushed or not shrink:
+                self._bytes, self._cleared = 0, machine.cleared
+                await self._blocking.run(machine.engine.flush)
+                self._flushed = max(self._flushed, applied)
         except (OSError, DatabaseError) as error:
-            self._failed_to_write(error)
+            self.failed(error)
+            if not (shrink and lacks_room(error)):
+                return  # else what earlier flushes have covered makes room for the next one
+        try:
+            await self._cut_behind(self._flushed, shrink=shrink)
+        except (OSError, DatabaseError) as error:
+            self.failed(error)
+
+    async def _cut_behind(self, flushed: int, *, shrink: bool) -> None:
+        options, log = self._options, self._log
+        kept = flushed - log.base_index
+        long = kept > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
+        cuts = (long or shrink) and kept > 0 and not self._keeps_logs()
+        await self._copy_catalog(flushed if cuts else log.base_index, shrink=shrink)
+        if cuts:
+            # Members that lag a little are sent entries, not the whole state.
+            spare = min(options.flush_entries, kept // 2) if self._spare_log() and not shrink else 0
+            self._cut_to = flushed - spare
+            self._cut()
+
+    @property
+    def _flush_bytes(self) -> int:
+        """The engine is flushed after so many logged bytes, however few the entries."""
+        return file_size(self._disk.space.total)
 
     async def _copy_catalog(self, since: int, *, shrink: bool) -> None:
         """On a node that is alone: have a copy of the catalog from which the log, once cut, goes on (`catalog_copy`).
@@ -117,38 +131,16 @@ class Flushing:
             if not (shrink and is_full(error)):
                 raise
 
-    def _failed_to_write(self, error: OSError | DatabaseError) -> None:
+    def failed(self, error: OSError | DatabaseError) -> None:
         """The log has all that the engine could not write. On a full disk it tries again by itself."""
-        if isinstance(error, NoSpaceError) or (isinstance(error, OSError) and is_full(error)):
+        if lacks_room(error):
             self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
-        elif isinstance(error, DamageError):
-            return  # the engine remembers it, and the next entry needs another one
+        elif isinstance(error, DamageError | EngineClosedError):
+            return  # the next entry needs another engine, or there is one already
         elif isinstance(error, DatabaseError):
-            self._failed(error)
+            self._stop(error)
         else:
-            self._failed(EngineError(f"could not write data: {error.strerror}"))
-
-    def tidy(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
-        """Give back, behind the replica's work, the space of what was removed from spans of the engine."""
-        engine, before = self._machine.engine, self._tidying
-
-        async def compact() -> None:
-            if before is not None:
-                await asyncio.gather(before, return_exceptions=True)
-            try:
-                while not self._can_flush():
-                    await self._clock.sleep(AGAIN_NS / 1e9)
-                for start, end in spans:
-                    await self._blocking.run(partial(engine.compact, start, end))
-            except (OSError, DatabaseError) as error:
-                self._failed_to_write(error)
-
-        self._tidying = asyncio.create_task(compact(), name=f"tidy-{self._machine.id}")
-
-    @property
-    def tidying(self) -> bool:
-        """Whether the engine holds more than it will soon."""
-        return self._tidying is not None and not self._tidying.done()
+            self._stop(EngineError(f"could not write data: {error.strerror}"))
 
     def take_cut(self) -> int:
         """Up to where the log is to be cut now; 0: not at all."""
@@ -157,14 +149,10 @@ class Flushing:
 
     async def settled(self) -> None:
         """Return when nothing of it is under way."""
-        if self._tidying is not None and not self._can_flush():
-            self._tidying.cancel()
-        for task in (self._task, self._tidying):
-            if task is not None:
-                await asyncio.gather(task, return_exceptions=True)
+        if self._task is not None:
+            await asyncio.gather(self._task, return_exceptions=True)
 
     def kill(self) -> None:
         """Stop at once."""
-        for task in (self._task, self._tidying):
-            if task is not None:
-                task.cancel()
+        if self._task is not None:
+            self._task.cancel()

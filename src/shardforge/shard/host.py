@@ -30,8 +30,10 @@ from shardforge.shard.reopening import Reopening
 from shardforge.shard.replica import Replica
 from shardforge.shard.rest import Rest
 from shardforge.shard.scrub import Scrub
+from shardforge.shard.space import NodeSpace
 from shardforge.shard.states import States
 from shardforge.shard.surroundings import LogCounters, ReplicaOptions, Surroundings
+from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
 from shardforge.storage.space import Pressure, Space
@@ -80,8 +82,7 @@ class Host:
         """Damage on this node's disk that cost nothing; see `storage.layout`."""
         self.frozen: dict[ShardId, ReadOnly] = {}
         """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
-        self.space = Space(Pressure.OK, 0, 0)
-        """The room on the disk, as it was last looked at."""
+        self.disk = NodeSpace()
         self.lag_ms = 0.0
         """The longest that the loop was late of late: a follower's patience has to bear it."""
         self.has_older_nodes = network.has_older_nodes
@@ -124,7 +125,7 @@ class Host:
             self._divided,
             self._merged,
             self._keeps_logs,
-            self._can_flush,
+            self.disk,
             CacheMemory(options.cache_bytes),
             self.decisions,
         )
@@ -244,28 +245,25 @@ class Host:
             finally:
                 self._dropping.discard(replica)
 
+    @property
+    def space(self) -> Space:
+        """The room on the disk, as it was last looked at."""
+        return self.disk.space
+
     def lacks_space(self) -> bool:
         """Whether the disk is nearly full, or full."""
         return self.space.pressure is not Pressure.OK
 
-    def set_space(self, space: Space) -> None:
+    def set_space(self, space: Space, unwritten: int = 0) -> None:
         """Learn how much room the disk has; listeners hear of it when that changes anything."""
-        before, self.space = self.space, space
+        before = self.space
+        self.disk.learn(space, unwritten)
         if before.pressure is not space.pressure and (meta := self.find_meta()) is not None:
             self._changed(meta)
 
     def unwritten_bytes(self) -> int:
-        """What the engines still have to write to the disk."""
-        return sum(replica.statistics().get("memtable_bytes", 0) for replica in self._replicas.values())
-
-    def _can_flush(self) -> bool:
-        return self.space.pressure is not Pressure.FULL or self.space.free > self.unwritten_bytes()
-
-    async def shrink(self) -> None:
-        """Give back the space of logs that nobody needs, if what they hold can be written to the engine's files."""
-        for replica in self.replicas:
-            if replica.failure is None and self._can_flush():
-                await replica.flush(shrink=True)
+        """What the replicas have accepted, and still have to write to the disk."""
+        return sum(replica.unwritten_bytes for replica in self._replicas.values())
 
     def damaged(self) -> dict[ShardId, DamageError]:
         """The shards whose replicas here are damaged, whether these go on for now or not. The logs tell each once.
@@ -352,8 +350,8 @@ class Host:
             parent.cache.move(shard.span.start, child.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span
-            parent.tidy([(b"v" + high.start, b"v" + high.end)])
-            child.tidy([(b"v" + low.start, b"v" + low.end)])
+            parent.tidy(mvcc.everything_of(high.start, high.end))
+            child.tidy(mvcc.everything_of(low.start, low.end))
         for listener in list(self._split_listeners):
             listener(parent, child)
         self._changed(child)

@@ -44,6 +44,15 @@ class ShardLog(Protocol):
         """Bytes held."""
         ...
 
+    @property
+    def room(self) -> int:
+        """Bytes that can be appended however full the disk is."""
+        ...
+
+    def take_room(self, size: int) -> None:
+        """Have at least so much `room`. Blocks; not beside a sync. Raises NoSpaceError."""
+        ...
+
     def term(self, index: int) -> int | None:
         """The term of an entry or of the base."""
         ...
@@ -123,6 +132,14 @@ class MemoryLog:
     def size(self) -> int:
         """Bytes of all entries."""
         return sum(len(data) for _, _, data in self._entries)
+
+    @property
+    def room(self) -> int:
+        """Memory does not fill up."""
+        return 1 << 62
+
+    def take_room(self, size: int) -> None:
+        """There is always enough."""
 
     def term(self, index: int) -> int | None:
         """The term of an entry or of the base."""

@@ -7,6 +7,7 @@ Invariant: entries are applied each once, and nothing but an entry, or a whole s
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
@@ -32,6 +33,8 @@ from shardforge.turns import in_turns, on_thread
 
 STEP_BYTES = 4 << 20
 """So much is written to the engine at once."""
+STOPPED_SECONDS = 0.005
+"""How often an engine that takes few writes, or none, is asked again."""
 
 _LAST: Final = object()
 
@@ -63,6 +66,8 @@ class StateMachine:
         """The last entry applied, and how far the Runs of a serving term have come."""
         self.cleared = 0
         """Entries applied that emptied spans."""
+        self._promised = 0
+        """Bytes of intents' values, which are written once more when they are resolved."""
         self.files = files
         self._with = surroundings
         self._clock = surroundings.clock
@@ -70,7 +75,7 @@ class StateMachine:
         self._released = False
         """Whether engine and log are closed. A replica that could not be opened again stays so, and is asked about."""
         self._installing = False
-        self.room = Room(surroundings.clock)
+        self.room = Room(surroundings.clock, surroundings.blocking, surroundings.disk)
         self._pins = Pins(surroundings.blocking, surroundings.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
         self.engine, self._log = opened or files.open()
@@ -106,6 +111,11 @@ class StateMachine:
         """About how much the engine holds; 0 while it is being replaced, or closed."""
         return 0 if self._installing or self._released else self.engine.approximate_size()
 
+    @property
+    def unwritten_bytes(self) -> int:
+        """What it has accepted, and still has to write to the disk."""
+        return self.statistics().get("memtable_bytes", 0) + self._promised
+
     def statistics(self) -> dict[str, int]:
         """The engine's figures; none while it is being replaced, or closed."""
         return {} if self._installing or self._released else self.engine.statistics()
@@ -122,6 +132,16 @@ class StateMachine:
     def _application(self, term: int) -> Application:
         return Application(self.engine, term, self.prepared, self.descriptor, self.state, sealed=self.sealed)
 
+    async def _wait_for_engine(self, size: int) -> None:
+        """Return when the engine takes so many bytes at once: its own waiting would stop the event loop."""
+        owed = float(size)
+        while (rate := self.engine.write_rate()) != math.inf:
+            if rate and rate * STOPPED_SECONDS >= owed:
+                await self._clock.sleep(owed / rate)
+                return
+            await self.room.wait(STOPPED_SECONDS)  # in steps: the engine may soon take more
+            owed -= rate * STOPPED_SECONDS
+
     async def _link_files(self, term: int, commands: Iterable[Command]) -> None:
         """Put the files that these commands ingest into the engine: before they are applied, and away from the loop.
 
@@ -131,8 +151,7 @@ class StateMachine:
         for command in commands:
             application.apply(command)
         for file in application.files:
-            link = partial(_link, self.engine, file)
-            await self.room.found_for(partial(self._blocking.run, link))
+            await self._blocking.run(partial(_link, self.engine, file))
 
     def _carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         """Apply the commands of the entry at `index` in one batch; what became of each."""
@@ -187,6 +206,8 @@ class StateMachine:
         """The engine has the entry: remember what it has changed."""
         self.state = application.state(index)
         self.sealed = application.sealed
+        if application.promised:
+            self._promised = max(0, self._promised + application.promised)
         if application.kept_from:
             self.kept_from = application.kept_from
         if application.decided:
@@ -255,6 +276,7 @@ class StateMachine:
         self.cache.clear()
         self.gaps.clear()
         self.state = applied_of(self.engine)
+        self._promised = 0
         self._with.decisions.interrupt()
         assert self.applied == index, "a snapshot's state is as of its entry"
         self._moments = {at: seen for at, seen in self._moments.items() if at > index}

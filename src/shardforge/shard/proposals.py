@@ -71,6 +71,16 @@ class Proposals:
             size += more
         return queued[:], size
 
+    def refuse(self, refuses: Callable[[Command], bool]) -> bool:
+        """Refuse some of the queued commands; whether there were any."""
+        queued, self.queued = self.queued, []
+        refused: list[Proposal] = []
+        for proposal in queued:
+            (refused if refuses(proposal.command) else self.queued).append(proposal)
+        for proposal in refused:
+            proposal.done(Outcome.REFUSED)
+        return bool(refused)
+
     def take(self, proposals: list[Proposal]) -> bool:
         """Let what `next` gave go into an entry. False: it was lost meanwhile."""
         if not self.queued:

@@ -19,14 +19,15 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
 from shardforge.shard.command import Applied, Command, applied_of, decode, is_split, may_ingest
-from shardforge.shard.consensus import LogReader, encode_membership
+from shardforge.shard.consensus import LogReader, encode_membership, found
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
 from shardforge.shard.past_outcomes import changes_rows_only
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine
+from shardforge.storage.engine import Engine, EngineError
+from shardforge.storage.files import NoSpaceError
 
 if TYPE_CHECKING:
     from shardforge.shard.replica import Replica
@@ -245,22 +246,39 @@ class Repair:
             raise DamageError("what another node has was changed in more than rows")
         return entries
 
-    async def renew_engine(self) -> None:
-        """Have an engine again that takes writes: RocksDB takes none after a compaction has met damage.
+    async def resume(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Do work again that found the disk full, with another engine if a flush without room has stopped this one."""
+        try:
+            self._replica.engine.write_rate()
+        except NoSpaceError:
+            await self._renew_after_full_disk()
+        await work()
 
-        The new one rewrites no files. It has from the log what the old one had only in memory. Readers notice nothing.
+    async def _renew_after_full_disk(self) -> None:
+        try:
+            await self.renew_engine()
+        except DamageError as error:  # the log has a split: the replica stops, and replays it when it is opened again
+            raise EngineError(f"could not write data: the disk was full ({error.message})", "53100") from error
+
+    async def renew_engine(self) -> None:
+        """Have an engine again that takes writes: RocksDB takes none after it met damage, or a full disk.
+
+        After damage the new one rewrites no files. It has from the log what the old one had only in memory.
+        Readers notice nothing.
         Raises: DamageError when the log is damaged too, or what is missing includes a split.
         """
         replica, blocking = self._replica, self._with.blocking
         fresh = await blocking.run(partial(replica.files.renew, replica.engine))
         try:
+            found(fresh, self._log, replica.descriptor.voters)  # it has nothing before its first flush
             await self._replay(fresh)
         except BaseException:
-            fresh.close()
+            await blocking.run(fresh.close)
             raise
         replica.engine.exchange(fresh)
         await blocking.run(partial(replica.files.discard, fresh))
-        _log.info("shard %d: a compaction met damage; writes go on, and no file is rewritten", replica.id)
+        why = "a flush found no room" if replica.engine.damage is None else "a compaction met damage"
+        _log.info("shard %d: %s; its engine was opened again", replica.id, why)
 
     async def _replay(self, engine: Engine) -> None:
         """Apply to an older state of this replica everything that it has applied since."""

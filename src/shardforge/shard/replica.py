@@ -48,11 +48,14 @@ from shardforge.shard.member import GroupMember
 from shardforge.shard.past_outcomes import outcomes_of
 from shardforge.shard.proposals import Done, Proposal, Proposals, Proposed
 from shardforge.shard.repair import Repair
+from shardforge.shard.room import lacks_room, stores_values
 from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
+from shardforge.shard.tidying import Tidying
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
+from shardforge.storage.files import NoSpaceError
 from shardforge.turns import in_turns
 
 _log = logging.getLogger("shardforge.shard")
@@ -66,8 +69,6 @@ RUN_BYTES = 32 * 1024
 """Small commits of so many bytes in all are applied at once."""
 TURN_BYTES = 4 * 1024
 """After entries of so many bytes the loop runs on. They may name 250 intents, each of which is read and written."""
-STOPPED_SECONDS = 0.005
-"""How often an engine that takes no writes is asked again."""
 FOREVER_US = 1 << 62
 
 
@@ -88,10 +89,11 @@ class Replica(GroupMember):
         self._defer_timer: asyncio.TimerHandle | None = None
         self._wake: asyncio.Future[None] | None = None
         self._pump: asyncio.Task[None] | None = None
-        self._closing = False
+        self._closing = self._check_due = False
         self._end: asyncio.Task[None] | None = None
         self._serving_waiters: list[asyncio.Future[None]] = []
         self._flushing = Flushing(self, self._log, surroundings, lambda: not self.alone, self._wake_pump, self.fail)
+        self.compactions = Tidying(self, surroundings, self._flushing.failed, self._check_engine_soon)
         self.repair = Repair(self, self._log, self._reader, surroundings, self._mended)
 
     # ---- proposing -------------------------------------------------------------------------------
@@ -126,6 +128,10 @@ class Replica(GroupMember):
 
     def wake(self) -> None:
         """There is something to do between two entries."""
+        self._wake_pump()
+
+    def _check_engine_soon(self) -> None:
+        self._check_due = True
         self._wake_pump()
 
     def _changed(self) -> None:
@@ -176,6 +182,7 @@ class Replica(GroupMember):
         await self.repair.close()
         if self._pump is not None:
             await asyncio.gather(self._pump, return_exceptions=True)
+        await self.compactions.stop()
         await self._flushing.settled()
         self._stop(ConsensusError(f"shard {self.id} is closed"))
         await self._release()
@@ -188,6 +195,7 @@ class Replica(GroupMember):
             if task is not None:
                 task.cancel()
         self._flushing.kill()
+        self.compactions.kill()
         self._stop(ConsensusError(f"shard {self.id} was killed"))
 
     # ---- the pump --------------------------------------------------------------------------------
@@ -209,7 +217,9 @@ class Replica(GroupMember):
         if self._proposals.queued:
             await self._gather()
             proposals, size = self._proposals.next()
-            if size > STEP_BYTES:
+            if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
+                await asyncio.sleep(0)
+            elif size > STEP_BYTES:
                 self._propose(proposals, await in_turns(packed, [proposal.command for proposal in proposals]))
                 await asyncio.sleep(0)
             elif proposals:
@@ -252,12 +262,21 @@ class Replica(GroupMember):
                 self._tell_soon()
         if self.repair.due:
             await self.repair.work()
+        if self._check_due:
+            self._check_due = False
+            await self._written_by(partial(self._wait_for_engine, 0))
         self._flushing.begin_if_due()
         if not self.repair.needs_log and (cut_to := self._flushing.take_cut()):
             await self.room.found_for(lambda: self._blocking.run(lambda: self._log.truncate_prefix(cut_to)))
         if self._record_due:
-            await self._written_by(lambda: self.room.found_for(lambda: self._blocking.run(self._record_members)))
+            await self._written_by(lambda: self._blocking.run(self._record_members))
             self._record_due = False
+
+    async def _refused_for_room(self, proposals: list[Proposal], size: int) -> bool:
+        """Take room for the next entry, and refuse what finds none; whether anything was refused."""
+        grows = any(stores_values(proposal.command) for proposal in proposals)
+        refuses = await self.room.admit(self._log, size, alone=self.alone, grows=grows)
+        return refuses is not None and self._proposals.refuse(refuses)
 
     async def _gather(self) -> None:
         """Let the loop turn a little: what it brings meanwhile shares the entry, its sync and its messages.
@@ -288,6 +307,7 @@ class Replica(GroupMember):
         Without them, what the answers rest on is durable already: this is never begun before the last one ended.
         """
         if append.snapshot is not None:
+            await self.compactions.stop()
             await self._flushing.settled()
             await self.repair.give_way(partial(self._install, append.snapshot))
             self._flushing.installed()
@@ -297,6 +317,8 @@ class Replica(GroupMember):
             hard = ready.hard_state
             self._log.set_hard_state(hard.term, hard.vote, hard.commit)
         size = self._reader.append(append.entries)
+        if size > self._log.room:  # a follower's entries; its node has to notice in time that the disk fills up
+            await self.room.take(self._log, size)
         counters = self._with.counters
         counters.appends += 1
         counters.entries += len(append.entries)
@@ -310,12 +332,18 @@ class Replica(GroupMember):
     # ---- applying --------------------------------------------------------------------------------
 
     async def _written_by(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work that writes to the engine; when that is damaged, begin it again with another engine."""
-        damaged = False
+        """Do work that writes to the engine; begin it again when there is room, or with an engine that is whole."""
+        damaged = full = False
         try:
             await work()
         except DamageError:
             damaged = True
+        except (NoSpaceError, OSError) as error:
+            full = lacks_room(error)
+            if not full:
+                raise
+        if full:
+            await self.room.found_for(partial(self.repair.resume, work))
         if damaged:
             try:
                 await self.repair.renew_engine()
@@ -375,13 +403,6 @@ class Replica(GroupMember):
         self._carry_out_run(entries, run)
         self._reader.applied(self.state, first)
 
-    async def _wait_for_engine(self, size: int) -> None:
-        """Return when the engine takes so many bytes at once: its own waiting would stop the event loop."""
-        while not (rate := self.engine.write_rate()):
-            await self.room.wait(STOPPED_SECONDS)
-        if rate != math.inf:
-            await self._clock.sleep(size / rate)
-
     async def _divide(self, entry: Entry) -> None:
         """Apply a Split: the child's files are whole before the parent lets go of anything."""
         found = division(self.descriptor, self.members, entry.data, entry.term, self.state.serving_term)
@@ -389,7 +410,7 @@ class Replica(GroupMember):
             self._apply(entry)
             return
         since_us = self._now_us()
-        opened = await self.room.found_for(lambda: self._blocking.run(lambda: fork(self.files, found, self.engine)))
+        opened = await self._blocking.run(lambda: fork(self.files, found, self.engine))
         span, begins = found.child.span, found.leader == self._with.node
         clean = begins and not await in_turns(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
         leads = clean and self.leader_term == entry.term
@@ -436,7 +457,11 @@ class Replica(GroupMember):
     ) -> None:
         self._reader.applied(self.state)
         if application.cleared and not divided:
-            self.tidy(application.cleared)  # a shard that is small by now is to be known as small
+            self.compactions.want(application.cleared)  # a shard that is small by now is to be known as small
+        if application.promised < 0:  # resolved intents fill the memtable as logged values do
+            self._flushing.logged(-application.promised)
+        for keys in application.removed:
+            self.compactions.removed(keys)
         if application.merged:
             self._record_due = True
             self._with.on_merge(self)
@@ -510,14 +535,14 @@ class Replica(GroupMember):
         """Make the engine durable up to what is applied now, and cut the log behind that if it is long or to shrink."""
         await self._flushing.flush(shrink=shrink)
 
-    def tidy(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
-        """Give back the space of what was removed from spans of the engine, in the background."""
-        self._flushing.tidy(spans)
-
     @property
     def tidying(self) -> bool:
-        """Whether the engine is being tidied: it holds more than it will soon."""
-        return self._flushing.tidying
+        """Whether the engine holds more than it will soon."""
+        return self.compactions.busy
+
+    def tidy(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
+        """Give back the space of what was removed from spans of the engine, in the background."""
+        self.compactions.want(spans)
 
     @property
     def damage(self) -> DamageError | None:

@@ -13,6 +13,7 @@ from shardforge.shard.decisions import Decisions
 from shardforge.shard.fetch import Fetch
 from shardforge.shard.peers import Outbox
 from shardforge.shard.snapshot import PIECE_BYTES
+from shardforge.shard.space import NodeSpace
 from shardforge.storage.newest_cache import CacheMemory
 
 if TYPE_CHECKING:
@@ -74,8 +75,7 @@ class Surroundings(NamedTuple):
     keeps_logs: Callable[[], bool]
     """Whether a shard that came out of a split here may not be on a majority yet: those that are to make it out of
     their copies of the parent need its log."""
-    can_flush: Callable[[], bool]
-    """Whether the disk has room for what the engines still have to write. Without, a flush would only stop them."""
+    disk: NodeSpace
     cache_memory: CacheMemory
     """What the replicas' caches share."""
     decisions: Decisions

@@ -170,7 +170,7 @@ class Engine(Reader, Protocol):
     def write_rate(self) -> float:
         """How many bytes a second `write` takes now without making its caller wait: infinite nearly always.
 
-        0 while the disk is full. Raises: StorageError when the engine has to be opened again.
+        Raises: StorageError when the engine has to be opened again; NoSpaceError if a full disk is the reason.
         """
         ...
 
@@ -179,7 +179,7 @@ class Engine(Reader, Protocol):
         ...
 
     def flush(self) -> None:
-        """Return once every write made before the call is durable."""
+        """Return once every write made before the call is durable. Raises NoSpaceError where they do not fit."""
         ...
 
     def checkpoint(self, path: Path) -> None:
@@ -187,7 +187,11 @@ class Engine(Reader, Protocol):
         ...
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Give back the space of removed keys in the span."""
+        """Give back the space of removed keys in the span. Raises NoSpaceError where that needs more room."""
+        ...
+
+    def dead_spans(self) -> list[tuple[bytes, bytes]]:
+        """The spans of files in which nothing counts any more; blocks."""
         ...
 
     def approximate_size(self) -> int:

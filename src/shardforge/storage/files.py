@@ -177,6 +177,11 @@ def write_whole(files: Files, path: Path, data: bytes) -> None:
     files.sync_folder(path.parent)
 
 
+def no_space() -> NoSpaceError:
+    """The error of a write that finds no room."""
+    return NoSpaceError("could not write data: No space left on device")
+
+
 def is_full(error: OSError) -> bool:
     """Whether a file operation failed because there is no room."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)

@@ -73,6 +73,11 @@ def owner(key: bytes) -> bytes:
     return key[len(STUBS) :] if key.startswith((STUBS, _PIECES, AHEAD)) else key
 
 
+def pieces_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """The engine's span with the pieces of the large values of a span."""
+    return _PIECES + start, _PIECES + end
+
+
 def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
     """The stub that a large value gets, in steps of which none takes long."""
     checksum = 0

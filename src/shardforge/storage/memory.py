@@ -277,6 +277,10 @@ class MemoryEngine:
     def compact(self, start: bytes, end: bytes) -> None:
         """Nothing to do: removed keys hold no space."""
 
+    def dead_spans(self) -> list[tuple[bytes, bytes]]:
+        """There are no files."""
+        return []
+
     def keep_files(self) -> None:
         """There are none."""
 

@@ -20,10 +20,9 @@ same memtable: so none is used between `delete_span` and the end of a flush.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,9 +33,9 @@ from shardforge.errors import StorageError
 from shardforge.storage import rocksdb_waits
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Compression, EngineClosedError, Pair, Write
+from shardforge.storage.engine import Compression, EngineClosedError, EngineError, Pair, Write
 from shardforge.storage.engine_folders import new_anchor, remove_anchor
-from shardforge.storage.files import FULL_SYNC, NoSpaceError, OsFiles
+from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
 from shardforge.storage.large_values import (
     AHEAD,
     AHEAD_END,
@@ -49,21 +48,26 @@ from shardforge.storage.large_values import (
     is_stub,
     owner,
     pieces_of,
+    pieces_span,
     resolved,
     stub_in_steps,
 )
 from shardforge.storage.rocksdb_checks import FileChecks
 from shardforge.storage.rocksdb_errors import failure
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_options import PROPERTIES, options_of, until
-from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, CHUNK_MIN, RocksSnapshot, some, taken
+from shardforge.storage.rocksdb_memory import ROOMY, SharedMemory
+from shardforge.storage.rocksdb_options import PROPERTIES, options_of, rate_at, until
+from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
 from shardforge.storage.rocksdb_sparse import SparseScans
 from shardforge.storage.sorted_files import link_table
+from shardforge.storage.space import file_size, measure
 from shardforge.turns import DeclinedError, unbroken
 
 _REMOVED_MAX: Final = 16
 """A kept iterator walks over so many removed keys: more cost as much as another iterator."""
 
+_SKIPPED_MAX: Final = 10_000
+_FLUSH_OVERHEAD: Final = 32 << 10
+"""Bytes that a flush writes besides the pairs."""
 _STALLED: Final = "Write stall"
 """What it says instead of making a writer wait."""
 
@@ -88,7 +92,6 @@ class RocksEngine:
         "_flushed",
         "_get",
         "_large",
-        "_options",
         "_retired",
         "_shared",
         "_trying",
@@ -98,22 +101,31 @@ class RocksEngine:
     )
 
     def __init__(
-        self, path: Path, shared: SharedMemory, compression: Compression = "lz4", *, damaged: bool = False
+        self,
+        path: Path,
+        shared: SharedMemory,
+        compression: Compression = "lz4",
+        *,
+        damaged: bool = False,
+        roomy: bool = False,
     ) -> None:
-        """`damaged`: files of it are, and it is opened all the same; see `options_of`."""
+        """`damaged`: files of it are, and it is opened all the same; see `options_of`.
+
+        `roomy`: a flush has found no room, so RocksDB is not to begin one by itself soon.
+        """
         self.path = path
         self.damage: DamageError | None = None
         """The first damage that anybody met here."""
         self._shared = shared
-        self._options = options_of(
-            shared.cache, shared.write_buffers, shared.write_buffer_size, compression, damaged=damaged
-        )
+        memory = shared.write_buffer_size * (ROOMY if roomy else 1)
         if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # else RocksDB begins anew, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
         try:
             self._anchor = new_anchor(path)
+            files = file_size(measure(path).total)
+            options = options_of(shared.cache, shared.write_buffers, memory, compression, files, damaged=damaged)
             # Without the second mention an existing database gets the options of its first day, and a small cache.
-            self._database = rocksdict.Rdict(f"{self._anchor}/..", self._options, {"default": self._options})
+            self._database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
         except Exception as error:
             raise failure(error, f"open {path}") from error
         self._get: Any = self._database.get  # one attribute look-up less on the hottest call
@@ -179,7 +191,7 @@ class RocksEngine:
         try:
             cursor = cursors.pop()
         except IndexError:
-            cursor = self._iterator(self._brief)
+            cursor = self.iterator(self._brief)
         cursor.seek(start)
         found = None
         if cursor.valid():
@@ -195,7 +207,7 @@ class RocksEngine:
         return found
 
     def _first_until(self, start: bytes, end: bytes) -> Pair | None:
-        cursor = self._iterator(until(end))
+        cursor = self.iterator(until(end))
         cursor.seek(start)
         return self.pair_below(cursor, end)
 
@@ -230,7 +242,8 @@ class RocksEngine:
         except Exception as error:
             raise self._failure(error, "read data", database) from error
 
-    def _iterator(self, options: rocksdict.ReadOptions | None = None, database: Any = None) -> Any:
+    def iterator(self, options: rocksdict.ReadOptions | None = None, database: Any = None) -> Any:
+        """A cursor of rocksdict. `database`: as above."""
         try:
             return (database or self._database).iter(options)
         except Exception as error:
@@ -249,27 +262,24 @@ class RocksEngine:
         database = self._database
         try:
             if reverse:
-                return self._backwards(start, end, database, database.items(backwards=True, from_key=end))
-            return self._forwards(start, end, database, database.items(from_key=start, read_opt=until(end)))
+                return backwards(self, start, end, database, database.items(backwards=True, from_key=end))
+            return forwards(self, start, end, database, database.items(from_key=start, read_opt=until(end)))
         except Exception as error:  # closed meanwhile
             raise self._failure(error, "read data") from error
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """See `Engine`."""
-        scans = SparseScans(self._iterator, self.check)
+        scans = SparseScans(self.iterator, self.check)
         return scans.backwards(start, end) if reverse else scans.forwards(start, end)
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """The keys of the span, in order, without reading their values; the state at this call."""
         database = self._database
         try:
-            return self._keys(start, end, database, database.keys(from_key=start, read_opt=until(end)))
+            found = database.keys(from_key=start, read_opt=until(end))
+            return chain.from_iterable(in_batches(self, start, end, database, found, CHUNK_MAX))
         except Exception as error:  # closed meanwhile
             raise self._failure(error, "read data") from error
-
-    def _keys(self, start: bytes, end: bytes, database: Any, keys: Any) -> Iterator[bytes]:
-        for chunk in self._batches(start, end, database, keys, CHUNK_MAX):
-            yield from chunk
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
         """The pairs of the span in key order, so many at a time; the state at this call."""
@@ -277,56 +287,9 @@ class RocksEngine:
             return iter(partial(some, self.snapshot(breathes=False).scan(start, end), size), [])
         database = self._database
         try:
-            return self._batches(start, end, database, database.items(from_key=start, read_opt=until(end)), size)
+            return in_batches(self, start, end, database, database.items(from_key=start, read_opt=until(end)), size)
         except Exception as error:  # closed meanwhile
             raise self._failure(error, "read data") from error
-
-    def _batches(self, start: bytes, end: bytes, database: Any, items: Any, size: int) -> Iterator[list[Any]]:
-        while batch := list(islice(items, size)):
-            yield batch
-            start = batch[-1] if isinstance(batch[-1], bytes) else batch[-1][0]
-        self._check_end(start, database, until(end), reverse=False)
-
-    def _forwards(self, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
-        size = CHUNK_MIN
-        while True:
-            chunk, more = taken(items, size)
-            yield from chunk
-            if chunk:
-                start = chunk[-1][0] + b"\x00"  # the last pair's block was read: a large one is not read again
-            if not more:
-                self._check_end(start, database, until(end), reverse=False)
-                return
-            size = min(size * 4, CHUNK_MAX)
-
-    def _backwards(self, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
-        size = CHUNK_MIN
-        at = end
-        while True:
-            chunk, more = taken(items, size)
-            if not more and (not chunk or chunk[-1][0] >= start):
-                last = chunk[-1][0] if chunk else at
-                self._check_end(last, database, None, reverse=True)
-            for pair in chunk:
-                if pair[0] < start:
-                    return
-                if pair[0] < end:  # RocksDB's own start is inclusive
-                    yield pair
-            if not chunk:
-                return
-            at = chunk[-1][0]
-            size = min(size * 4, CHUNK_MAX)
-
-    def _check_end(self, last: bytes, database: Any, options: rocksdict.ReadOptions | None, *, reverse: bool) -> None:
-        """Raise if the pairs after `last` are missing because a block cannot be read in the database that was asked."""
-        iterator = self._iterator(options, database)
-        if reverse:
-            iterator.seek_for_prev(last)
-        else:
-            iterator.seek(last)
-        while iterator.valid():  # at most the pair at `last` itself, and what was written since
-            iterator.prev() if reverse else iterator.next()
-        self.check(iterator, database)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values under `keys`, in their order."""
@@ -425,6 +388,8 @@ class RocksEngine:
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
         """Link a sorted file into the database."""
+        if self._retired:
+            raise no_space()
         try:
             link_table(self._database, self.path, pieces)
         except Exception as error:
@@ -434,9 +399,11 @@ class RocksEngine:
     def write_rate(self) -> float:
         """Bytes a second that RocksDB takes now without making the writer, and with it the interpreter, wait.
 
-        After a flush that found no room it takes nothing, until it has found some by itself, in two seconds or so.
-        Raises: StorageError when it takes nothing any more until it is opened again.
+        Raises: StorageError when it takes nothing any more until it is opened again; NoSpaceError after a flush that
+        found no room. RocksDB would go on only when a whole memtable's limit is free.
         """
+        if self._retired:
+            raise DamageError(self.damage.message) if self.damage else no_space()
         figure = self._database.property_int_value
         stopped = bool(figure("rocksdb.is-write-stopped"))
         errors = figure("rocksdb.background-errors") or 0
@@ -445,12 +412,11 @@ class RocksEngine:
                 self._database.write(rocksdict.WriteBatch(raw_mode=True), self._trying)
             except Exception as error:
                 if _STALLED not in str(error):
-                    found = self._failure(error, "write data")
-                    if isinstance(found, NoSpaceError):
-                        return 0.0
-                    raise found from error
+                    raise self._failure(error, "write data") from error
             self._errors = errors
-        return 0.0 if stopped else figure("rocksdb.actual-delayed-write-rate") or math.inf
+        if stopped:
+            return 0.0
+        return figure("rocksdb.actual-delayed-write-rate") or rate_at(figure(PROPERTIES["level0_files"]) or 0)
 
     def memtable_bytes(self) -> int:
         """What a flush begun now would write."""
@@ -461,16 +427,25 @@ class RocksEngine:
         """Whether memtables wait to be written."""
         return self._get is not _closed_get and bool(self._figure("rocksdb.num-immutable-mem-table"))
 
+    def can_flush(self) -> bool:
+        """Whether the disk has room for the memtable."""
+        try:
+            return not self._retired and measure(self.path).free > self.memtable_bytes() + _FLUSH_OVERHEAD
+        except OSError:
+            return True  # the flush will say what is wrong
+
     def begin_flush(self) -> None:
         """Have what is in memory written behind the caller's back."""
         rocksdb_waits.begin_flush(self._database)
 
     def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
         """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
-        return RocksSnapshot(self._iterator(), self, self._database, breathes=breathes)
+        return RocksSnapshot(self.iterator(), self, self._database, breathes=breathes)
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""
+        if not self.can_flush():
+            raise no_space()
         cleared, database = self._cleared, self._database
         try:
             database.flush(wait=True)
@@ -491,12 +466,36 @@ class RocksEngine:
 
     def compact(self, start: bytes, end: bytes) -> None:
         """Rewrite the span's files without what was removed; blocks."""
+        self.flush()  # RocksDB would, also without room
         database = self._database
+        errors = self._figure(PROPERTIES["background_errors"])
         try:
             database.compact_range(start, end)
+            database.compact_range(*pieces_span(start, end))
         except Exception as error:
             raise self._failure(error, "compact data", database) from error
         self._cursors = []
+        if self._figure(PROPERTIES["background_errors"]) != errors:  # rocksdict does not pass the status on
+            try:
+                self.write_rate()
+            except (DamageError, EngineError):
+                return  # the next writer is told
+            # From now on RocksDB would wait for as much free space as a compaction reads, however little it writes.
+            self.retire()
+            raise no_space()
+
+    def dead_spans(self) -> list[tuple[bytes, bytes]]:
+        """See `Engine`."""
+        spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._database.live_files()})
+        return [span for span in spans if self._first_key(*span) is None]
+
+    def _first_key(self, start: bytes, end: bytes) -> bytes | None:
+        """The first key of a span. None also where very many removed keys come before it, which take long to pass."""
+        options = until(end)
+        options.set_max_skippable_internal_keys(_SKIPPED_MAX)
+        cursor = self.iterator(options)
+        cursor.seek(start)
+        return cursor.key() if cursor.valid() else None
 
     def keep_files(self) -> None:
         """Compact no more: RocksDB takes no writes after it met damage in a compaction."""
@@ -507,7 +506,7 @@ class RocksEngine:
         if not self._retired:
             rocksdb_waits.stop_background(self._database)
             for file in self._database.live_files():  # it can read only the files that it has open
-                self._iterator(self._brief).seek(file["start_key"])
+                self.iterator(self._brief).seek(file["start_key"])
             self._retired = True
             remove_anchor(self._anchor)
 

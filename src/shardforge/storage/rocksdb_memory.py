@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from threading import Lock
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import rocksdict
 
@@ -12,6 +12,9 @@ from shardforge.storage.engine import EngineClosedError
 
 if TYPE_CHECKING:
     from shardforge.storage.rocksdb import RocksEngine
+
+ROOMY: Final = 16
+"""While the disk has no room for them, memtables may take so many times their memory."""
 
 
 class SharedMemory:
@@ -48,7 +51,11 @@ class SharedMemory:
             if self._relieving is not None and self._relieving.flushing:
                 return  # its memory is counted until it is written
             self._relieving = max(self._engines, key=lambda engine: engine.memtable_bytes())
-            self._relieving.begin_flush()
+            fits = self._relieving.can_flush()
+            # On a full disk, deletes stay in memory: a flush that fails would stop the engine.
+            self.write_buffers.set_buffer_size(self.write_buffer_size * (1 if fits else ROOMY))
+            if fits:
+                self._relieving.begin_flush()
 
     def statistics(self) -> dict[str, int]:
         """Bytes in use, for metrics."""

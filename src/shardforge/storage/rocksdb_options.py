@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 from typing import Any, Final
 
@@ -9,6 +10,7 @@ import rocksdict
 
 from shardforge.storage.engine import Compression
 from shardforge.storage.sorted_files import table_options
+from shardforge.storage.space import COMPACTED_FILES
 
 _MEGABYTE: Final = 1 << 20
 OPEN_FILES_MAX: Final = 256
@@ -20,10 +22,18 @@ _ARENA_BLOCK_SIZE: Final = 64 << 10
 """A shard of a few rows takes this much of the shared memory, where RocksDB's default is 1 MB."""
 _REMOVED_WINDOW: Final = 50_000
 """A file with so many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
+_FIRST_LEVEL_FILES: Final = 4
+_MANIFEST_AHEAD: Final = 256 << 10
+_NEVER: Final = 1 << 20
+LEVEL0_FILES_MAX: Final = 20
+"""From so many files in level 0 on, writes are slowed down until compactions have caught up."""
+_SLOWED_RATE_MAX: Final = 32 * _MEGABYTE
+_SLOWED_RATE_MIN: Final = 4 * _MEGABYTE
+"""At this rate the largest entry of ordinary writes waits for half a second."""
 
 PROPERTIES: Final = {
     "keys_estimate": "rocksdb.estimate-num-keys",
-    "sst_bytes": "rocksdb.total-sst-files-size",
+    "sst_bytes": "rocksdb.live-sst-files-size",
     "live_data_bytes": "rocksdb.estimate-live-data-size",
     "memtable_bytes": "rocksdb.cur-size-all-mem-tables",
     "table_reader_bytes": "rocksdb.estimate-table-readers-mem",
@@ -50,6 +60,7 @@ def options_of(
     write_buffers: rocksdict.WriteBufferManager,
     write_buffer_size: int,
     compression: Compression,
+    file_size: int,
     *,
     damaged: bool,
 ) -> rocksdict.Options:
@@ -70,6 +81,15 @@ def options_of(
     options.set_arena_block_size(_ARENA_BLOCK_SIZE)
     options.set_compression_type(_compression(compression))
     options.set_level_compaction_dynamic_level_bytes(True)
+    options.set_target_file_size_base(file_size)
+    options.set_max_bytes_for_level_base(_FIRST_LEVEL_FILES * file_size)
+    options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
+    options.set_manifest_preallocation_size(_MANIFEST_AHEAD)
+    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rate_at`.
+    options.set_level_zero_slowdown_writes_trigger(_NEVER)
+    options.set_level_zero_stop_writes_trigger(_NEVER)
+    options.set_soft_pending_compaction_bytes_limit(0)
+    options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_table_cache_num_shard_bits(1)  # in the default 64 parts, a file is closed when five fall into one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
@@ -82,6 +102,13 @@ def options_of(
     options.set_paranoid_checks(not damaged)
     options.set_disable_auto_compactions(damaged)
     return options
+
+
+def rate_at(level0_files: int) -> float:
+    """The bytes a second that an instance may be written at. Four more files halve the rate."""
+    if level0_files < LEVEL0_FILES_MAX:
+        return math.inf
+    return max(_SLOWED_RATE_MIN, _SLOWED_RATE_MAX * math.pow(0.5, (level0_files - LEVEL0_FILES_MAX) / 4))
 
 
 def make_manifest(folder: Path) -> list[str]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.storage.engine import Pair
 from shardforge.storage.large_values import stub_of
+from shardforge.storage.rocksdb_options import until
 
 if TYPE_CHECKING:
     from shardforge.storage.rocksdb import RocksEngine
@@ -32,6 +34,62 @@ def taken(items: Iterator[Pair], size: int) -> tuple[list[Pair], bool]:
 def some(pairs: Iterator[Pair], size: int) -> list[Pair]:
     """The next pairs, as `taken` gives them."""
     return taken(pairs, size)[0]
+
+
+def in_batches(
+    engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any, size: int
+) -> Iterator[list[Any]]:
+    """The pairs or keys that an iterator of rocksdict gives, so many at a time."""
+    while batch := list(islice(items, size)):
+        yield batch
+        start = batch[-1] if isinstance(batch[-1], bytes) else batch[-1][0]
+    _check_end(engine, start, database, until(end), reverse=False)
+
+
+def forwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
+    """The pairs of a span from an iterator of rocksdict, which is read in ever larger chunks."""
+    size = CHUNK_MIN
+    while True:
+        chunk, more = taken(items, size)
+        yield from chunk
+        if chunk:
+            start = chunk[-1][0] + b"\x00"  # the last pair's block was read: a large one is not read again
+        if not more:
+            _check_end(engine, start, database, until(end), reverse=False)
+            return
+        size = min(size * 4, CHUNK_MAX)
+
+
+def backwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
+    """The same against the order of the keys."""
+    size = CHUNK_MIN
+    at = end
+    while True:
+        chunk, more = taken(items, size)
+        if not more and (not chunk or chunk[-1][0] >= start):
+            last = chunk[-1][0] if chunk else at
+            _check_end(engine, last, database, None, reverse=True)
+        for pair in chunk:
+            if pair[0] < start:
+                return
+            if pair[0] < end:  # RocksDB's own start is inclusive
+                yield pair
+        if not chunk:
+            return
+        at = chunk[-1][0]
+        size = min(size * 4, CHUNK_MAX)
+
+
+def _check_end(engine: RocksEngine, last: bytes, database: Any, options: Any, *, reverse: bool) -> None:
+    """Raise if the pairs after `last` are missing because a block cannot be read in the database that was asked."""
+    iterator = engine.iterator(options, database)
+    if reverse:
+        iterator.seek_for_prev(last)
+    else:
+        iterator.seek(last)
+    while iterator.valid():  # at most the pair at `last` itself, and what was written since
+        iterator.prev() if reverse else iterator.next()
+    engine.check(iterator, database)
 
 
 class RocksSnapshot:

@@ -12,18 +12,14 @@ from typing import Final
 
 import rocksdict
 
-LEVEL0_FILES_MAX: Final = 18
-"""With two more, RocksDB slows writers down. It lets a flush that would make them so many wait for a compaction."""
 _POLL_SECONDS: Final = 0.002
 _NEEDS_FLUSH: Final = "requires flush"
 
 
 def begin_flush(database: rocksdict.Rdict) -> None:
     """Have the memtable written behind the caller's back, unless the caller would have to wait for that to begin."""
-    figure = database.property_int_value
     with contextlib.suppress(Exception):  # the shard's own next flush says so
-        crowded = (figure("rocksdb.num-files-at-level0") or 0) >= LEVEL0_FILES_MAX
-        if not crowded and not figure("rocksdb.num-immutable-mem-table"):
+        if not database.property_int_value("rocksdb.num-immutable-mem-table"):
             database.flush(wait=False)
 
 

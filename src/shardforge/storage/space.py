@@ -2,9 +2,10 @@
 
     free space:   ...... plenty ......  |  low: warn, clean up  |  full: only deletes  |  the reserve
 
-The marks grow with what is still to be written (memtables), so that a full disk can take that. A database that filled
-its disk by itself can therefore still delete, flush and compact. Where somebody else took the last byte, the reserve
-(the file `reserve`) is removed, and deletes go on in its place. It is made anew when there is room again.
+The marks grow with what is still to be written, and leave room for a compaction. A database that filled its disk by
+itself can therefore still delete, flush and compact. Where somebody else took the last byte, half of the reserve (the
+file `reserve`) is given back at once. The other half goes in steps to writes that cannot do without, so that a program
+which takes all free space does not get it. The reserve is made anew when there is room again.
 """
 
 from __future__ import annotations
@@ -13,18 +14,25 @@ import contextlib
 import enum
 import os
 from pathlib import Path
+from threading import Lock
 from typing import Final, NamedTuple
 
 from shardforge.storage.files import OsFiles
 
 RESERVE_BYTES_MAX: Final = 64 << 20
-RESERVE_SHARE: Final = 40
-"""The reserve is a 40th of the disk at most."""
+RESERVE_SHARE: Final = 20
+"""The reserve is a 20th of the disk at most."""
 LOW_BYTES_MAX: Final = 1 << 30
 LOW_SHARE: Final = 20
 """The first mark is a 20th of the disk, or a gigabyte, above the second one."""
+FILE_BYTES_MIN: Final = 1 << 20
+FILE_BYTES_MAX: Final = 64 << 20
+FILE_SHARE: Final = 64
+COMPACTED_FILES: Final = 6
+"""A compaction rewrites about so many files, and frees them only at its end."""
 SEGMENT_BYTES_MIN: Final = 4 << 20
-SEGMENT_SHARE: Final = 64
+INODES_MIN: Final = 16
+"""A disk that can name fewer new files is full."""
 NAME: Final = "reserve"
 
 
@@ -44,10 +52,15 @@ class Space(NamedTuple):
     total: int
 
 
+def full_mark(total: int, unwritten: int) -> int:
+    """The free bytes below which a disk is full."""
+    reserve = reserve_size(total)
+    return reserve + max(reserve, COMPACTED_FILES * file_size(total)) + unwritten
+
+
 def pressure_of(free: int, total: int, unwritten: int, before: Pressure) -> Pressure:
     """How full a disk is where so much is still to be written. To get better takes a little more than to stay so."""
-    reserve = reserve_size(total)
-    full = 2 * reserve + unwritten + (reserve // 4 if before is Pressure.FULL else 0)
+    full = full_mark(total, unwritten) + (reserve_size(total) // 4 if before is Pressure.FULL else 0)
     low = full + min(LOW_BYTES_MAX, total // LOW_SHARE)
     return Pressure.FULL if free < full else Pressure.LOW if free < low else Pressure.OK
 
@@ -57,10 +70,28 @@ def reserve_size(total: int) -> int:
     return min(RESERVE_BYTES_MAX, total // RESERVE_SHARE)
 
 
-def segment_size(path: Path, most: int) -> int:
-    """How large the files of a log may become: on a small disk less than `most`, as only whole ones are removed."""
+def file_size(total: int) -> int:
+    """The size of data files on a disk of that size (0: unknown). Space is freed by whole files."""
+    return min(FILE_BYTES_MAX, max(FILE_BYTES_MIN, total // FILE_SHARE)) if total else FILE_BYTES_MAX
+
+
+def segment_size(path: Path) -> int:
+    """The size of a log's files on the disk of a folder."""
+    return max(SEGMENT_BYTES_MIN, file_size(measure(path).total))
+
+
+class Measure(NamedTuple):
+    """What the system says of a disk, in bytes. The reserve counts as used."""
+
+    free: int
+    total: int
+
+
+def measure(path: Path) -> Measure:
+    """Ask the system about the disk of a folder. Raises OSError."""
     found = os.statvfs(path)
-    return max(SEGMENT_BYTES_MIN, min(most, found.f_blocks * found.f_frsize // SEGMENT_SHARE))
+    names_left = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
+    return Measure(found.f_bavail * found.f_frsize if names_left else 0, found.f_blocks * found.f_frsize)
 
 
 class Disk:
@@ -69,19 +100,22 @@ class Disk:
     def __init__(self, directory: Path) -> None:
         self._path = directory / NAME
         self._pressure = Pressure.OK
+        self._changing = Lock()
 
-    def look(self, unwritten: int = 0) -> Space:
-        """How much room there is; the reserve is made, or given back, as that asks for."""
-        found = os.statvfs(self._path.parent)
-        total, free = found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
-        held = self._held()
-        self._pressure = pressure_of(free + held, total, unwritten, self._pressure)
-        size = reserve_size(total)
-        if free < size // 2 and self._pressure is Pressure.FULL:
-            self.release()
-        elif held < size and self._pressure is not Pressure.FULL:
-            self._hold(size)
-        return Space(self._pressure, free + held, total)
+    def look(self, unwritten: int = 0, at_least: Pressure = Pressure.OK) -> Space:
+        """How much room there is; the reserve is made, or given back, as that asks for.
+
+        `at_least`: what is known otherwise. The disk's figures do not show a quota.
+        """
+        with self._changing:
+            free, total = measure(self._path.parent)
+            held, size = self._held(), reserve_size(total)
+            self._pressure = max(at_least, pressure_of(free + held, total, unwritten, self._pressure))
+            if free < size // 2:
+                self._keep(size // 2)
+            elif held < size and free + held >= 2 * size + unwritten and at_least is not Pressure.FULL:
+                self._hold(size)
+            return Space(self._pressure, free + held, total)
 
     def _held(self) -> int:
         try:
@@ -90,19 +124,25 @@ class Disk:
             return 0
 
     def _hold(self, size: int) -> None:
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            with contextlib.suppress(OSError):  # the next look tries again
+        with contextlib.suppress(OSError):  # the next look tries again
+            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
                 OsFiles().reserve(descriptor, 0, size)
-        finally:
-            os.close(descriptor)
+            finally:
+                os.close(descriptor)
+
+    def _keep(self, size: int) -> None:
+        """Give back what the reserve holds beyond so many bytes."""
+        if self._held() > size:
+            os.truncate(self._path, size)
+
+    def release(self, size: int) -> None:
+        """Give back so many bytes of the reserve, as far as it has them."""
+        with self._changing:
+            self._keep(max(0, self._held() - size))
 
     def make_room(self) -> None:
         """Before a start, which has to write: give the reserve back if there is no other room."""
-        found = os.statvfs(self._path.parent)
-        if found.f_bavail * found.f_frsize < reserve_size(found.f_blocks * found.f_frsize) // 2:
-            self.release()
-
-    def release(self) -> None:
-        """Give the reserve back."""
-        self._path.unlink(missing_ok=True)
+        free, total = measure(self._path.parent)
+        if free < reserve_size(total) // 2:
+            self._path.unlink(missing_ok=True)

@@ -21,7 +21,6 @@ import contextlib
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -53,11 +52,10 @@ from shardforge.storage.wal_format import (
     unpack_entry,
     unpack_record,
 )
-from shardforge.storage.wal_index import LogIndex, Place
+from shardforge.storage.wal_index import LogIndex, Place, run_at
 from shardforge.storage.wal_recovery import MARK_NAME, Recovered, recover, segment_name
 
 SEGMENT_SIZE: Final = 64 << 20
-_READ_SIZE: Final = 1 << 20
 _RESERVE_SIZE: Final = 1 << 20
 """Room allocated ahead of the end: an fdatasync inside it took 88 us, one that grew the file 135 us."""
 _QUICK_SIZE: Final = 64 << 10
@@ -286,7 +284,7 @@ class RaftLog:
                 entry = unpack_entry(change.payload + change.body if change.body else change.payload)
             else:
                 if not chunk_place.covers(place):
-                    chunk_place = _run(found, position)
+                    chunk_place = run_at(found, position)
                     chunk = self._read_file(chunk_place)
                 entry = self._entry_in(chunk, chunk_place.offset, at, place)
             size += len(entry[2])
@@ -484,7 +482,7 @@ class RaftLog:
         data, places = _render(sequence, offset, pending)
         end = offset + len(data)
         if end > self._reserved_end:
-            self._reserved_end = offset + self._take_room(offset, len(data))
+            self.take_room(len(data))
         try:
             files.write(self._descriptor, data, offset)
         except OSError as error:
@@ -500,16 +498,22 @@ class RaftLog:
                 with contextlib.suppress(FileNotFoundError):
                     self._files.remove(self._path(sequence + 1).with_suffix(".draft"))  # this one grows a little more
 
-    def _take_room(self, offset: int, size: int) -> int:
-        """Allocate room for so many bytes, and more ahead if there is any; how much."""
-        for ahead in (_RESERVE_SIZE, 0):
+    @property
+    def room(self) -> int:
+        """Bytes that are allocated behind the log's end: no other program can take them."""
+        return max(0, self._reserved_end - self._segments[self._sequence])
+
+    def take_room(self, size: int) -> None:
+        """Allocate so many bytes behind the end, and more if there is any. Blocks. Raises: NoSpaceError."""
+        offset = self._segments[self._sequence]
+        for wanted in (size + _RESERVE_SIZE, size):
             try:
-                self._files.reserve(self._descriptor, offset, size + ahead)
+                self._files.reserve(self._descriptor, offset, wanted)
             except OSError as error:
-                if not is_full(error):
-                    return size + ahead  # a file system that cannot: the write will tell
-            else:
-                return size + ahead
+                if is_full(error):
+                    continue  # a file system that cannot allocate says something else, and the write will tell
+            self._reserved_end = max(self._reserved_end, offset + wanted)
+            return
         raise self._no_space()
 
     def _no_space(self) -> NoSpaceError:
@@ -585,14 +589,3 @@ def _render(sequence: int, offset: int, changes: Iterable[_Change]) -> tuple[byt
             places.append((change, Place(sequence, offset, size)))
         offset += size
     return b"".join(parts), places
-
-
-def _run(found: Sequence[tuple[int, Place, _Change | None]], position: int) -> Place:
-    """The bytes to read at once for the entries from `position` on: one segment, a megabyte."""
-    start = found[position][1]
-    end = start.offset + start.size
-    for _, place, change in islice(found, position + 1, None):
-        if change is not None or place.sequence != start.sequence or end > start.offset + _READ_SIZE:
-            break
-        end = place.offset + place.size
-    return Place(start.sequence, start.offset, end - start.offset)

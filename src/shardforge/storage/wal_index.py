@@ -7,9 +7,13 @@ Invariant: the log holds indexes base + 1 to last without a gap, and terms never
 from __future__ import annotations
 
 from array import array
-from typing import NamedTuple
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final, NamedTuple
 
 from shardforge.storage.wal_format import HardState
+
+READ_SIZE: Final = 1 << 20
 
 
 class Place(NamedTuple):
@@ -100,3 +104,17 @@ class LogIndex:
         """
         self.cut(self.base_index + 1)
         self.base_index, self.base_term = index - 1, -1
+
+
+def run_at(found: Sequence[tuple[int, Place, object]], position: int) -> Place:
+    """The bytes to read at once for the entries from `position` on: one segment, a megabyte.
+
+    `found`: each entry's index, its place, and the entry itself while it is in memory only.
+    """
+    start = found[position][1]
+    end = start.offset + start.size
+    for _, place, change in islice(found, position + 1, None):
+        if change is not None or place.sequence != start.sequence or end > start.offset + READ_SIZE:
+            break
+        end = place.offset + place.size
+    return Place(start.sequence, start.offset, end - start.offset)

@@ -29,12 +29,12 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from shardforge.chunks import plain_pile
-from shardforge.errors import ConsensusError, TransactionError, serialization_failure
+from shardforge.errors import ConsensusError, TransactionError, disk_full, serialization_failure
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.keytables import KEYS_MAX
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import Pending, PendingCommit
-from shardforge.shard.weights import fits_one_command
+from shardforge.shard.weights import fits_one_command, size_of
 from shardforge.storage.damage import DamageError
 from shardforge.turns import in_turns
 from shardforge.txn.commit_part import CommitPart
@@ -76,6 +76,7 @@ class CommitProcess:
         "_done",
         "_failed",
         "_fits_record",
+        "_full",
         "_parts",
         "_timestamp",
         "_transaction",
@@ -91,12 +92,14 @@ class CommitProcess:
         self.large = transaction.streamed is not None or len(transaction.writes.values) > LARGE
         self._anchor = b""
         self._failed: Outcome | None = None
+        self._full = ""
+        """Which disks were full when a shard refused: taking the intents back may make room again."""
         self._parts: list[CommitPart] = []
         self._fits_record = True
         self._done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
 
     async def run(self) -> None:
-        """Commit, or raise 40001 or 40003."""
+        """Commit, or raise 40001, 40003 or 53100."""
         large, reserved = self.large, Timestamp(0)
         try:
             if large:  # each step takes a while: heartbeats must not wait for all of them
@@ -136,7 +139,8 @@ class CommitProcess:
             self._commit_one_shard()
         outcome = await self._done
         if outcome is Outcome.REFUSED:
-            raise serialization_failure()
+            full = self._full or self._coordinator.full
+            raise disk_full(full) if full else serialization_failure()
         if outcome is Outcome.UNKNOWN:
             raise unknown_outcome()
 
@@ -442,7 +446,11 @@ class CommitProcess:
 
     def _begin_resolution(self, part: CommitPart, timestamp: Timestamp, end: Callable[[bool], None]) -> None:
         assert part.commit is not None, "pending commits are set before anything is proposed"
-        Resolution(part.participant, self._transaction.id, timestamp, part.commit.intents, end).begin()
+        streamed, intents = self._transaction.streamed, part.commit.intents
+        average = size_of(part.writes[:STEP]) // max(1, min(STEP, len(part.writes)))
+        if streamed is not None:
+            average = max(average, streamed.size // max(1, len(streamed.order)))
+        Resolution(part.participant, self._transaction.id, timestamp, intents, end, average).begin()
 
     def _resolved(self, done: bool) -> None:
         """Forget the record once no intent refers to it; the successor of a replica that stopped finds it otherwise."""
@@ -454,6 +462,7 @@ class CommitProcess:
 
     def _abort(self) -> None:
         """No commit record can be written any more: take the intents back, then answer."""
+        self._full = self._coordinator.full
         prepared = [part for part in self._prepared_parts if part.prepared]
         self._waiting = len(prepared)
         if not prepared:

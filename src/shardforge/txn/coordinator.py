@@ -12,7 +12,7 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import Any, Protocol
 
-from shardforge.errors import ConsensusError, QueryError, StorageError
+from shardforge.errors import ConsensusError, QueryError, StorageError, disk_full
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
 from shardforge.keytables import KeyTable
@@ -194,11 +194,7 @@ class Coordinator:
     def check_room(self) -> None:
         """Raise StorageError 53100 when disks are so full that only deletes go on."""
         if self.full:
-            raise StorageError(
-                f"could not store more data: {self.full}",
-                "53100",
-                hint="Delete data, or give the disk more space. Reads, DELETE, TRUNCATE and DROP go on.",
-            )
+            raise disk_full(self.full)
 
     def check_thawed(self, key: bytes) -> None:
         """Raise StorageError when the key's shard is only read, or the catalog has lost definitions."""

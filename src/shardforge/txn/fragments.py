@@ -70,6 +70,8 @@ class Fragments:
             return
         if outcome is not Outcome.APPLIED:
             self._failed = True
+            if outcome is Outcome.REFUSED:  # so Assemble is refused for sure, and only removes the other fragments
+                self._log.propose(self._last, lambda _: None)
             self._done(Outcome.REFUSED)
             return
         self._applied += 1

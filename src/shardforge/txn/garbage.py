@@ -54,6 +54,8 @@ SORTED_A_TURN = 4000
 SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
 SWEEP_DELAY_SECONDS = 60.0
+SWEEP_HURRY_SECONDS = 6.0
+"""The same while a disk is nearly full: a little longer than the last few seconds are kept."""
 
 
 logger = logging.getLogger("shardforge.garbage")
@@ -82,7 +84,9 @@ class GarbageCollector:
         lacks_space: Callable[[], bool] = lambda: False,
     ) -> None:
         """`lacks_space`: whether the disk is nearly full. Retention gives way then."""
-        self._lacks_space = lacks_space
+        self._lacks_space_here = lacks_space
+        self.others_lack_space = False
+        """Whether the disk of another node is nearly full."""
         self._router = router
         self._snapshots = snapshots
         self._newest_timestamp = newest_timestamp
@@ -116,6 +120,9 @@ class GarbageCollector:
         self._unsorted.append(self._queues.pop(right))
         if right in self._unswept:
             self._unswept[left] = min(self._unswept.pop(right), self._unswept.get(left, INFINITY))
+
+    def _lacks_space(self) -> bool:
+        return self.others_lack_space or self._lacks_space_here()
 
     def _note_ended_hold(self) -> None:
         self._hold_ended = True
@@ -231,11 +238,12 @@ class GarbageCollector:
 
     async def run_sweeps(self) -> None:
         """Sweep every shard once, some time after the start; slowly, beside other work; then those that need it."""
-        await self._clock.sleep(SWEEP_DELAY_SECONDS)
-        for participant in list(self._router.shards):
-            await self.sweep(participant)
+        first, lacked = True, False
         while True:
-            await self._clock.sleep(SWEEP_DELAY_SECONDS)
+            lacks = await self._sweep_is_due()
+            if first or (lacks and not lacked):  # what an earlier sweep kept for its retention may go now
+                self._unswept = {participant.replica.id: Timestamp(0) for participant in self._router.shards}
+            first, lacked = False, lacks
             for participant in list(self._router.shards):
                 if self._unswept.get(participant.replica.id, INFINITY) <= self._newest_timestamp():
                     del self._unswept[participant.replica.id]
@@ -244,6 +252,16 @@ class GarbageCollector:
                 self._hold_ended = False
                 for participant in list(self._router.shards):
                     await self.forget_deletions(participant)
+
+    async def _sweep_is_due(self) -> bool:
+        """Pause between two rounds of sweeps; whether a disk is nearly full."""
+        left = SWEEP_DELAY_SECONDS
+        while left > 0:
+            await self._clock.sleep(min(left, SWEEP_HURRY_SECONDS))
+            left -= SWEEP_HURRY_SECONDS
+            if self._lacks_space():
+                return True
+        return False
 
     async def forget_deletions(self, participant: Participant) -> None:
         """Remove what a shard remembers of deletions that no backup asks for any more."""
@@ -263,7 +281,7 @@ class GarbageCollector:
         """Look at every version of a shard once, and collect what is garbage."""
         at: bytes | None = participant.descriptor.span.start
         while at is not None and participant.term:
-            horizon = self.horizon()
+            horizon = self.horizon(retained=not self._lacks_space())
             self.kept_from = max(self.kept_from, horizon)
             try:
                 removed, at = await self._sweep_step(participant, at, horizon)

@@ -47,6 +47,7 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[S
         try:
             return await _attempt(coordinator, blocking, spans, write)
         except RefusedError:
+            coordinator.check_room()  # before the pause, in which the files that are given up make room
             await asyncio.sleep(AGAIN_SECONDS * attempt)
     raise ConsensusError("the shards did not take the rows", hint="Try again in a moment.")
 

@@ -74,6 +74,7 @@ async def stage(coordinator: Coordinator, transaction: Transaction, streamed: St
         try:
             await send(participant, source.blocking, file.path, file_name(file.first, txn))
         except RefusedError as error:
+            coordinator.check_room()
             raise serialization_failure() from error
         await remove(source.blocking, file.path)
 

@@ -19,6 +19,8 @@ from shardforge.txn.reads import wait_for
 
 KEYS_A_STEP = 125
 """Applying so many takes some milliseconds: each is read, removed and written."""
+BYTES_A_STEP = 2 << 20
+"""A step has fewer keys where their values are large."""
 KEYS_A_LOOK = 5_000
 """So many are looked up among the pending commits before others run."""
 
@@ -34,6 +36,7 @@ class Resolution:
         "_keys",
         "_ordered",
         "_participant",
+        "_step_keys",
         "_timestamp",
         "_txn",
         "_under_way",
@@ -46,8 +49,13 @@ class Resolution:
         timestamp: Timestamp,
         keys: Sequence[bytes],
         end: Callable[[bool], None],
+        value_bytes: int = 0,
     ) -> None:
-        """`timestamp` 0: the intents go. `end` is told whether all is done; else the shard's next leader finds it."""
+        """`timestamp` 0: the intents go. `end` is told whether all is done; else the shard's next leader finds it.
+
+        `value_bytes`: the average size of the intents' values, where it is known.
+        """
+        self._step_keys = max(1, min(KEYS_A_STEP, BYTES_A_STEP // max(1, value_bytes)))
         self._participant = participant
         self._txn = txn
         self._timestamp = timestamp
@@ -64,7 +72,7 @@ class Resolution:
     def begin(self, *, deferred: bool = True) -> None:
         """Order the first step, with the next command if it may wait for one. For few keys that is all."""
         commit = self._commit()
-        if commit is not None and len(self._keys) > KEYS_A_STEP:
+        if commit is not None and len(self._keys) > self._step_keys:
             commit.resolve_first = self.first
         self._step(self._participant.defer if deferred else self._participant.propose)
         self._end_if_done()
@@ -81,8 +89,8 @@ class Resolution:
 
     def _step(self, order: Callable[[Resolve, Callable[[Outcome], None]], None]) -> None:
         while self._at < len(self._keys):
-            keys = self._keys[self._at : self._at + KEYS_A_STEP]
-            self._at += KEYS_A_STEP
+            keys = self._keys[self._at : self._at + self._step_keys]
+            self._at += self._step_keys
             if self._early:
                 keys = [key for key in keys if key not in self._early]
             if keys:

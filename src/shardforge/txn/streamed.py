@@ -27,7 +27,7 @@ from shardforge.errors import serialization_failure
 from shardforge.ids import META_SHARD, Timestamp, TxnId
 from shardforge.keytables import KeyTable
 from shardforge.shard.command import KeyValue, Outcome, Prepare
-from shardforge.shard.weights import chunks
+from shardforge.shard.weights import chunks, size_of
 from shardforge.turns import each, parts
 from shardforge.txn.loaded import Source
 from shardforge.txn.participant import Participant
@@ -49,7 +49,7 @@ WRITES_A_CUT: Final = 1_000
 class Streamed:
     """The intents of one transaction that is not committing yet."""
 
-    __slots__ = ("_under_way", "anchor", "files", "keys", "loaded", "order", "source", "terms")
+    __slots__ = ("_under_way", "anchor", "files", "keys", "loaded", "order", "size", "source", "terms")
 
     def __init__(self, anchor: bytes) -> None:
         self.anchor = anchor
@@ -58,6 +58,8 @@ class Streamed:
         """Whether the row is there after the transaction; false: deleted."""
         self.order: list[bytes] = plain_pile()
         """The same keys as they came, which is mostly as they lie in the engine."""
+        self.size = 0
+        """About how many bytes the intents have."""
         self.loaded: KeyTable[None] = KeyTable()
         """Those of rows that come in files, made when it commits (`loaded`)."""
         self.source: Source | None = None
@@ -69,7 +71,7 @@ class Streamed:
         self._under_way: set[asyncio.Future[Outcome]] = set()
 
     async def add(self, coordinator: Coordinator, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
-        """Make the writes intents. Raises: ConsensusError 57P03; TransactionError 40001 where that is refused."""
+        """Make the writes intents. Raises: 57P03; where that is refused, 53100 or 40001."""
         if coordinator.fences.up:
             await coordinator.fences.passed(keys_of(writes))
         shards = by_shard(coordinator, writes)
@@ -79,10 +81,11 @@ class Streamed:
             term = self.terms[participant]
             for start in range(0, len(found), WRITES_A_CUT):
                 for piece in chunks(found[start : start + WRITES_A_CUT]):
+                    self.size += size_of(piece)
                     command = Prepare(transaction.id, Timestamp(0), transaction.floor, term, self.anchor, piece)
                     self._under_way.add(participant.ordered(command))
-                    await self._at_most(PIECES_UNDER_WAY - 1)
-        await self._at_most(0)
+                    await self._at_most(coordinator, PIECES_UNDER_WAY - 1)
+        await self._at_most(coordinator, 0)
 
     def _enter(self, shards: Collection[Participant], transaction: Transaction) -> None:
         """None of the shards is cut from now on. To be called before anything is waited for."""
@@ -107,12 +110,13 @@ class Streamed:
             await unresolved_gone(participant, some)
         self.loaded.set_all(keys, None)
 
-    async def _at_most(self, count: int) -> None:
+    async def _at_most(self, coordinator: Coordinator, count: int) -> None:
         """Return when no more pieces than that are under way; who gives up waiting leaves them so. Raises 40001."""
         while len(self._under_way) > count:
             done, _ = await asyncio.wait(self._under_way, return_when=asyncio.FIRST_COMPLETED)
             self._under_way -= done
             if any(outcome.result() is not Outcome.APPLIED for outcome in done):
+                coordinator.check_room()
                 raise serialization_failure()
 
     def wrote(self, key: bytes) -> bool:
