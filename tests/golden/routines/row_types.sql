@@ -16,7 +16,7 @@ update address set floor = 3
 ---
 insert into history default values
 ---
-insert into history (old) values ('(Oak,abc,1)')
+insert into history (id, old) values (9, '(Oak,abc,1)')
 ---
 insert into history (old) select a from address a
 ---
