@@ -9,12 +9,11 @@ from typing import Any
 import pytest
 
 from shardforge.ids import ShardId
-from shardforge.shard import files as shard_files
 from shardforge.shard.bootstrap import add_shards
 from shardforge.shard.command import Applied, applied_of, encode_applied
 from shardforge.shard.descriptor import ShardDescriptor, Span
 from shardforge.shard.files import DiskFiles
-from shardforge.storage import mvcc
+from shardforge.storage import layout, mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
 from shardforge.storage.files import OsFiles
@@ -217,7 +216,7 @@ def test_damage_of_a_snapshot_under_way_is_told(tmp_path: Path) -> None:
         (RocksEngine, "flush", OLD),
         (DataDirectory, "use_folder", OLD),
         (shutil, "rmtree", NEW),
-        (shard_files, "put_in_place", NEW),
+        (layout, "put_in_place", NEW),
         (Path, "replace", NEW),
         (OsFiles, "sync_folder", NEW),
         (RocksEngine, "exchange", NEW),

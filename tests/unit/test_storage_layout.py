@@ -3,7 +3,6 @@
 import re
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -54,14 +53,14 @@ def test_shards_are_created_read_changed_and_removed(tmp_path: Path) -> None:
     metadata = ShardMetadata(1, b"", b"h\x00\x10", 1, (1,))
     folder = directory.create_shard(metadata)
     assert folder.path.name == "shard_001"
-    assert (folder.path / directory.read_metadata(1).data).is_dir()
+    assert (folder.path / "data").is_dir()
     assert folder.wal.is_dir()
     directory.create_shard(ShardMetadata(12, b"h\x00\x10", b"\xff", 3, (1, 2, 3)))
     assert directory.shard_ids() == [1, 12]
-    assert directory.read_metadata(1) == replace(metadata, data=next(folder.path.glob("data*")).name)
+    assert directory.read_metadata(1) == metadata
     changed = ShardMetadata(1, b"", b"h", 2, (1, 5))
     directory.write_metadata(changed)
-    assert directory.read_metadata(1) == replace(changed, data=next(folder.path.glob("data*")).name)
+    assert directory.read_metadata(1) == changed
     assert 'end = "68"' in folder.metadata.read_text()
     directory.remove_shard(12)
     assert directory.shard_ids() == [1]
@@ -200,7 +199,7 @@ def test_damaged_shards_are_kept_up_to_a_bound(tmp_path: Path) -> None:
     for content in (b"old", b"new"):
         folder = directory.create_shard(ShardMetadata(1, b"", b"\xff", 1, (1,)))
         for name in ("000001.sst", "000002.sst"):
-            (folder.path / directory.read_metadata(1).data / name).write_bytes(content * 1000)
+            (folder.path / "data" / name).write_bytes(content * 1000)
         kept = directory.put_aside(1, "Corruption in 000001.sst")
     assert directory.shard_ids() == []
     damaged = tmp_path / "damaged"

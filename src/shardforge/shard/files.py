@@ -29,7 +29,7 @@ from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Engine, EngineError
-from shardforge.storage.engine_folders import FIRST_FOLDER, new_folder, put_in_place, remove, remove_others
+from shardforge.storage.engine_folders import DATA, new_folder, remove, remove_others
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
@@ -246,7 +246,7 @@ class DiskFiles:
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
-        path, installing = self._data_folder()
+        path, installing = self._directory.engine_folder(self._shard)
         log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal))
         if log.repaired:
             self._directory.repaired.append(log.repaired)
@@ -324,7 +324,7 @@ class DiskFiles:
     def _move_in(self, engine: RocksEngine) -> None:
         """Let the engine whose folder metadata.toml names go on in `data`. Nobody reads it yet."""
         engine.close()
-        path, _ = self._data_folder()
+        path, _ = self._directory.engine_folder(self._shard)
         engine.exchange(self._engine(path))
 
     def open_remains(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
@@ -334,14 +334,14 @@ class DiskFiles:
         """
         if self._directory.identity.members != (node,):
             return self.open()
-        path, _ = self._data_folder()
+        path, _ = self._directory.engine_folder(self._shard)
         remains = open_remains(self._directory, path, shard, node, self._engine, wall_us)
         _, _, damage, commits, writes = remains
         if damage or (commits and shard.id != META_SHARD):
             self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
         engine = remains.engine
         assert isinstance(engine, RocksEngine)
-        if engine.path.name != FIRST_FOLDER:  # it was made anew
+        if engine.path.name != DATA:  # it was made anew
             self._move_in(engine)
         return engine, remains.log
 
@@ -418,19 +418,10 @@ class DiskFiles:
         self._directory.place_shard(child.id)
         return DiskFiles(self._directory, child.id, self._memory, self._compression)
 
-    def _data_folder(self) -> tuple[Path, bool]:
-        """The folder `data`, with the files that metadata.toml names; and whether the log may not begin behind them."""
-        named, installing = self._directory.engine_folder(self._shard)
-        data = named.with_name(FIRST_FOLDER)
-        if named != data:
-            put_in_place(self._files, named)
-            self._directory.use_folder(data, installing=installing)
-        return data, installing
-
     def _follow(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
         _begin_anew(log, engine)
-        self._directory.use_folder(self._folder.path / FIRST_FOLDER)
+        self._directory.use_folder(self._folder.path / DATA)
 
     def _engine(self, path: Path, damaged: bool = False) -> RocksEngine:
         return RocksEngine(path, self._memory, self._compression, damaged=damaged or self.kept is not None)

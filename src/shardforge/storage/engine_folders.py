@@ -21,7 +21,7 @@ from typing import Final
 
 from shardforge.storage.files import Files
 
-FIRST_FOLDER: Final = "data"
+DATA: Final = "data"
 _READY: Final = "data.ready"
 """In format 1: a snapshot that was about to replace `data`."""
 _ANCHOR: Final = "open"
@@ -33,7 +33,7 @@ _numbers: Final = count(1)
 
 def new_folder(shard: Path) -> Path:
     """A free name for the folder of another engine of the shard."""
-    while (path := shard / f"{FIRST_FOLDER}.{next(_numbers)}").exists():
+    while (path := shard / f"{DATA}.{next(_numbers)}").exists():
         pass
     return path
 
@@ -68,14 +68,14 @@ def put_in_place(files: Files, folder: Path) -> None:
     """Give the name `data` to the folder that metadata.toml names, durably. A folder that is gone has it already."""
     if folder.exists():
         with suppress(FileNotFoundError):
-            shutil.rmtree(folder.with_name(FIRST_FOLDER))
-        files.rename(folder, folder.with_name(FIRST_FOLDER))
+            shutil.rmtree(folder.with_name(DATA))
+        files.rename(folder, folder.with_name(DATA))
     files.sync_folder(folder.parent)
 
 
 def remove_others(shard: Path) -> None:
     """Remove the folders that stops and crashes left beside `data`."""
-    for path in shard.glob(f"{FIRST_FOLDER}.*"):
+    for path in shard.glob(f"{DATA}.*"):
         shutil.rmtree(path)
 
 

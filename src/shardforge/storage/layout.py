@@ -4,7 +4,7 @@
       cluster/cluster.toml  node.toml      identity and membership; written by rename, never in place
               key.toml                     the secret by which nodes prove that they are members
               lock                         held while a server uses the directory
-      shards/shard_001/data.1/             the engine's files; the number grows when others take their place
+      shards/shard_001/data/               the engine's files; see `engine_folders`
                       /wal/                the shard's Raft log
                       /metadata.toml       id, span, epoch, replicas, which data folder counts, format version
       logs/
@@ -35,7 +35,7 @@ from google_crc32c import value as crc32c
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.engine_folders import FIRST_FOLDER, interrupted, new_folder
+from shardforge.storage.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.files import Files, OsFiles, failure, write_whole
 from shardforge.storage.space import Disk
 
@@ -81,8 +81,8 @@ class ShardMetadata:
     end: bytes
     epoch: int
     replicas: tuple[int, ...]
-    data: str = FIRST_FOLDER
-    """The engine's folder."""
+    data: str = DATA
+    """The engine's folder: another than `data` only while that is being replaced."""
     installing: bool = False
     """Whether the engine is a snapshot's, and the log may not begin behind it yet."""
 
@@ -310,10 +310,9 @@ class DataDirectory:
         draft = ShardFolder(folder.path.with_name(folder.path.name + ".draft"))
         if draft.path.exists():
             shutil.rmtree(draft.path)
-        data = new_folder(folder.path).name
-        for path in (draft.path, draft.path / data, draft.wal):
+        for path in (draft.path, draft.path / DATA, draft.wal):
             path.mkdir(mode=0o700)
-        self._write_metadata(draft, replace(metadata, data=data))
+        self._write_metadata(draft, replace(metadata, data=DATA))
         self._files.rename(draft.path, folder.path)
         self._files.sync_folder(self.shards)
         return folder
@@ -325,9 +324,8 @@ class DataDirectory:
             shutil.rmtree(draft.path)
         for path in (draft.path, draft.wal):
             path.mkdir(mode=0o700)
-        data = new_folder(draft.path)
-        self._write_metadata(draft, replace(metadata, data=data.name))
-        return draft, data
+        self._write_metadata(draft, replace(metadata, data=DATA))
+        return draft, draft.path / DATA
 
     def place_shard(self, shard_id: int) -> None:
         """Give a drafted shard, durable by now, its name."""
@@ -371,7 +369,7 @@ class DataDirectory:
                 bytes.fromhex(found["end"]),
                 found["epoch"],
                 tuple(found["replicas"]),
-                str(found.get("data", FIRST_FOLDER)),
+                str(found.get("data", DATA)),
                 bool(found.get("installing", 0)),
             )
         except (KeyError, TypeError, ValueError) as error:
@@ -399,7 +397,7 @@ class DataDirectory:
         self.repaired.append(f"{why}. So was its copy. Both were made anew from the data files")
 
     def engine_folder(self, shard_id: int) -> tuple[Path, bool]:
-        """The folder of the shard's engine, and whether the log may not begin behind it yet.
+        """The shard's folder `data`, once it has the files that count, and whether the log may not begin behind it yet.
 
         From here on versions that know format 1 only refuse the shard.
         """
@@ -407,9 +405,11 @@ class DataDirectory:
         if begun := interrupted(path):
             self.use_folder(path / begun, installing=True)
         metadata = self.read_metadata(shard_id)
-        if self._read(self.shard(shard_id).metadata)["format_version"] < FORMAT_VERSION:
-            self.use_folder(path / metadata.data, installing=metadata.installing)
-        return path / metadata.data, metadata.installing
+        if metadata.data != DATA:
+            put_in_place(self._files, path / metadata.data)
+        if metadata.data != DATA or self._read(self.shard(shard_id).metadata)["format_version"] < FORMAT_VERSION:
+            self.use_folder(path / DATA, installing=metadata.installing)
+        return path / DATA, metadata.installing
 
     def use_folder(self, path: Path, *, installing: bool = False) -> None:
         """Make a folder, durable by now, its shard's engine's. This is the moment that decides, whatever crashes."""

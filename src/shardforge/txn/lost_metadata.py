@@ -23,7 +23,7 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
-from shardforge.storage.engine_folders import FIRST_FOLDER
+from shardforge.storage.engine_folders import DATA
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
@@ -94,8 +94,8 @@ def _folder_that_counts(shard: Path) -> Path:
 
 
 def _engine_folders(shard: Path) -> Iterable[Path]:
-    found = [path for path in shard.glob(f"{FIRST_FOLDER}*") if path.is_dir()]
-    return found or [shard / FIRST_FOLDER]
+    found = [path for path in shard.glob(f"{DATA}*") if path.is_dir()]
+    return found or [shard / DATA]
 
 
 def _applied(folder: Path) -> int:
