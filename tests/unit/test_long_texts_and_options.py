@@ -9,10 +9,9 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-import pysequoia
 import pytest
 
-from shardforge import copies, sequoia
+from shardforge import copies
 from shardforge.errors import TEXT_MAX, QueryError
 from shardforge.sql.bind.regtypes import split_name
 from shardforge.sql.functions import (
@@ -129,25 +128,3 @@ def test_a_long_part_is_found_at_its_first_place(monkeypatch: pytest.MonkeyPatch
 def test_every_kind_of_white_space_is_trimmed() -> None:
     spaces = "".join(filter(str.isspace, map(chr, range(sys.maxunicode))))
     assert copies.trimmed(f"{spaces}{BLANKS}a b{spaces}") == "a b"
-
-
-def test_a_child_reads_large_messages_and_is_replaced_when_it_has_ended(pacer: Counting) -> None:
-    small, large = pgp.encrypt_for_password(b"a", "ä"), pgp.encrypt_for_password(DATA, "ä")
-    assert pgp.decrypt_with_password(small, "ä") == b"a"
-    assert pacer.threads == 0
-    assert pgp.decrypt_with_password(large, "ä") == DATA
-    (child,) = sequoia._idle
-    with pytest.raises(QueryError, match="Wrong key"):
-        pgp.decrypt_with_password(large, "b")
-    assert sequoia._idle == [child]
-    child.kill()
-    child.wait()
-    assert pgp.decrypt_with_password(large, "ä") == DATA
-    assert pacer.threads == 3
-
-
-def test_a_child_writes_and_reads_large_messages_for_a_key(pacer: Counting) -> None:
-    key = pysequoia.Tsk.generate("somebody")
-    message = pgp.encrypt_for_key(DATA, bytes(key.extract_certificate()))
-    assert pgp.decrypt_with_key(message, bytes(key)) == DATA
-    assert pacer.threads == 2

@@ -31,9 +31,14 @@ DOORS = {
     "opentelemetry": {"adapters/tracing.py"},
     "structlog": {"adapters/logs.py"},
     "obstore": {"backup/place.py"},
-    "cryptography": {"backup/blocks.py", "sql/functions/pgcrypto.py"},
+    "cryptography": {
+        "backup/blocks.py",
+        "sql/functions/pgcrypto.py",
+        "sql/functions/pgp_keys.py",
+        "sql/functions/pgp_messages.py",
+        "sql/functions/pgp_packets.py",
+    },
     "bcrypt": {"sql/functions/pgcrypto.py"},
-    "pysequoia": {"sequoia.py"},
     "duckdb": {"sql/columns/copy.py", "sql/columns/overlays.py", "sql/columns/queries.py", "sql/columns/table_copy.py"},
     "numpy": {
         "sql/bulk/encoding.py",

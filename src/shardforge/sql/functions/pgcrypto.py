@@ -198,24 +198,6 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     return copies.part(plain, 0, len(plain) - fill)
 
 
-def feedback(key: bytes, data: bytes) -> bytes:
-    """AES in cipher feedback mode, from a block of zeros on.
-
-    The key stream of that mode is what CBC makes of a block of zeros followed by the data.
-    """
-    from cryptography.hazmat.primitives.ciphers import Cipher, modes
-    from cryptography.hazmat.primitives.ciphers.algorithms import AES
-
-    encrypt = Cipher(AES(key), modes.CBC(bytes(16))).encryptor().update
-    made, stream = [], encrypt(bytes(16))
-    for piece in copies.slices(data, copies.SMALL):
-        stream += encrypt(piece)
-        mixed = int.from_bytes(piece, "little") ^ int.from_bytes(stream[: len(piece)], "little")
-        made.append(mixed.to_bytes(len(piece), "little"))
-        stream = stream[len(piece) :]
-    return copies.joined(made)
-
-
 # ---------------------------------------------------------------- random
 
 
