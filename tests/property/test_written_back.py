@@ -16,7 +16,10 @@ from shardforge.sql.bind.tree import BoolOp, Const, LengthCoercion
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse, parse_expression
 from shardforge.sql.stored.expressions import bind_stored
+from shardforge.sql.stored.printer import pretty_text
 from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.types.base import STORED_TEXT
 from tests.bind_catalog import catalog_of, environment
 from tests.property.typed_expressions import COLUMNS, typed_expressions
 
@@ -167,10 +170,15 @@ def grouped(value: Any) -> Any:
 @example(text="(3000000000)::numeric(6,1)")
 def test_a_stored_expression_is_bound_to_the_same_tree(text, pretty):
     bound = bind_table_expression(parse_expression(text), TABLE, environment(CATALOG, text))
-    written = expression_text(bound, NAMES, pretty=pretty)
+
+    def text_of(expression):
+        stored = expression_text(expression, NAMES)
+        return pretty_text(Reader(CATALOG, ("public",), STORED_TEXT), TABLE, stored) if pretty else stored
+
+    written = text_of(bound)
     again = bind_stored(TABLE, written)
     if re.search(r"ARRAY\[.*\]\)?::", written):
         # Here, as in PostgreSQL, the cast goes to the elements when the text is read: from then on it stays the same.
-        written = expression_text(again, NAMES, pretty=pretty)
+        written = text_of(again)
         bound, again = again, bind_stored(TABLE, written)
     assert grouped(again) == grouped(bound), written

@@ -147,7 +147,8 @@ NOT_RENUMBERED = {
     "PartitionBound": "text default keys lower upper modulus remainder",
     "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
     " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security",
-    "View": "name version search_path comment column_comments temporary_session options check_option extension",
+    "View": "name version search_path comment column_comments temporary_session options check_option extension"
+    " former_names",
     "Sequence": "name type_oid start increment minimum maximum cycle cache version comment temporary_session identity"
     " unlogged",
     "EnumLabel": "name order",

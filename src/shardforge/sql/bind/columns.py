@@ -12,6 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.calls import call_on_row
 from shardforge.sql.bind.casts import field_of, type_name
 from shardforge.sql.bind.dispatch import bind, binds, location_of
+from shardforge.sql.bind.environment import USING_ALIAS
 from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.ranges import JoinItem, RangeItem, VirtualItem
@@ -96,7 +97,7 @@ def _note_name(scope: Scope, node: Node, name: str) -> None:
                     if column.name == name and not column.hidden:
                         assert scope.shared.env.names is not None, "asked for"
                         written = _written(level, [], visible, column)
-                        if len(written) == 1 or _level_of(scope, written[-2]) is level:
+                        if len(written) == 1 or _level_of(scope, written[-2]) in (level, None):
                             scope.shared.env.names.columns[id(node)] = (node, written)
                         return
 
@@ -400,9 +401,15 @@ def _written(scope: Scope, qualifier: list[str], visible: Visible, column: Range
     """How a column that `*` stands for can be named."""
     if qualifier:
         return [*qualifier, column.name]
+    uses = scope.shared.env.names
+    if uses is not None and visible.alias is None and id(column) in uses.merged:
+        _, join = uses.merged[id(column)]
+        if "join_using_alias" in join:
+            return [join["join_using_alias"]["aliasname"], column.name]
+        return [uses.using_aliases.setdefault(id(join), f"{USING_ALIAS}{len(uses.using_aliases) + 1}"), column.name]
     alias = visible.alias or column.item.alias
-    if alias is None or (visible.alias is None and column.expression is not None):
-        return [column.name]  # merged by USING
+    if alias is None:
+        return [column.name]
     if sum(other.alias == alias and other.relation for other in scope.namespace) == 1:
         return [alias, column.name]
     relation: Any = scope.shared.catalog.relation_by_id(column.item.relation_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.rights import Needs
@@ -12,6 +12,10 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree import Expression
+
+
+USING_ALIAS: Final = "merged_by_using_"
+"""How the aliases begin that USING clauses are given in stored text. The deparser does not put them in quotes."""
 
 
 @dataclass(slots=True)
@@ -44,6 +48,12 @@ class NameUses:
     """By id() of a RangeFunction whose columns are those of a table: itself, and the table."""
     natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
     """By id() of a NATURAL JoinExpr: itself, and the columns that it joins by."""
+    joins: dict[int, tuple[Any, Any]] = field(default_factory=dict)
+    """By id() of a JoinExpr with an alias: itself, and its item."""
+    merged: dict[int, tuple[Any, Any]] = field(default_factory=dict)
+    """By id() of a column that USING makes of both sides: itself, and its JoinExpr."""
+    using_aliases: dict[int, str] = field(default_factory=dict)
+    """By id() of a JoinExpr: the alias that its USING needs, so that such a column has a qualified name."""
 
 
 class Variables(Protocol):

@@ -431,6 +431,11 @@ def _joined(
         item.columns = others
         return item, visible
     item.columns = [*merged, *others]
+    uses = scope.shared.env.names
+    if uses is not None and alias is not None:
+        uses.joins[id(node)] = (node, item)
+    elif uses is not None:
+        uses.merged.update((id(column), (column, node)) for column in merged if column.expression is not None)
     if alias is not None:
         item.aliased = True
         scope.hidden.update(entry.alias for entry in visible if entry.alias is not None)

@@ -252,6 +252,8 @@ class View(msgspec.Struct, frozen=True):
     rules: tuple[Rule, ...] = ()
     extension: str = ""
     """The extension that it belongs to."""
+    former_names: tuple[str, ...] = ()
+    """The aliases in `query` that only keep names from before a rename: `t` a relation's, `t()` its columns'."""
 
     def fires_instead(self, event: str) -> bool:
         """Whether triggers carry out an 'i' INSERT, 'u' UPDATE or 'd' DELETE."""

@@ -74,7 +74,7 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     if column.default is not None or column.generated is not None or column.identity:
         refuse_stored(ddl, before)  # stored rows of the type would not get the value
     await ddl.put(*extras.sequences)
-    views = await DependentViews.of(ddl, table.id, columns=())
+    views = await DependentViews.of(ddl, table.id, columns=(), added=column.name)
     async with values_follow(ddl, before, fields_of(table)):
         table = await _store_column(ddl, before, table, wanted)
     await views.renew(ddl)

@@ -17,7 +17,9 @@ import msgspec
 from shardforge.errors import QueryError
 from shardforge.sql.bind import NameUses, bind_statement, resolve_type_name, tree
 from shardforge.sql.bind.names import UNNAMED, column_name
-from shardforge.sql.catalog.descriptors import Policy, Routine, Table, View
+from shardforge.sql.bind.ranges import JoinItem, RangeItem
+from shardforge.sql.bind.scope import RangeColumn
+from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.catalog.typenames import hidden_schema
@@ -123,7 +125,10 @@ class NameResolver:
         self._ddl = ddl
         self._uses = uses
         self._visible = Counter(_visible_names(query))
+        self._using = set(_using_names(query))
         self.used: set[int] = set()
+        self.former_names: set[str] = set()
+        """The aliases that it has written to keep names: see `View.former_names`."""
 
     @staticmethod
     def plain(uses: NameUses, node: Any) -> Any:
@@ -222,7 +227,38 @@ class NameResolver:
                 made["usingClause"] = [{"String": {"sval": name}} for name in natural[1]]
             elif made["jointype"] != "JOIN_INNER":  # an outer join cannot be written without a condition
                 made["quals"] = {"A_Const": {"boolval": {"boolval": True}}}
+        if id(node) in self._uses.using_aliases:
+            made["join_using_alias"] = {"aliasname": self._uses.using_aliases[id(node)]}
+        if id(node) in self._uses.joins:
+            made["alias"] = self._join_alias(node["alias"], self._uses.joins[id(node)][1])
         return made
+
+    def _join_alias(self, alias: Node, join: RangeItem) -> Node:
+        """The alias of a join, under which its columns keep their names when its tables gain or lose some."""
+        columns, known = self._columns_now(join), {column.name for column in join.columns}
+        added = [column for column in columns if isinstance(column, str)]
+        if columns == list(join.columns) or ("colnames" not in alias and known.isdisjoint(added)):
+            return alias
+        names = []
+        for column in columns:
+            names.append(_free(column, known) if isinstance(column, str) else column.name)
+            known.add(names[-1])
+        return {**alias, "colnames": [{"String": {"sval": name}} for name in names]}
+
+    def _columns_now(self, item: RangeItem) -> list[RangeColumn | str]:
+        """The columns of a FROM item after the change. One that is new is only a name."""
+        before = [column for column in item.columns if not column.hidden]
+        if isinstance(item, JoinItem):
+            shown = {id(column.source if item.aliased else column): column for column in before}
+            inner = {id(column) for side in (item.left, item.right) for column in side.columns}
+            below = [*self._columns_now(item.left), *self._columns_now(item.right)]
+            kept = [c if isinstance(c, str) else shown[id(c)] for c in below if isinstance(c, str) or id(c) in shown]
+            return [*(column for key, column in shown.items() if key not in inner), *kept]
+        relation = self._ddl.catalog.relation_by_id(item.relation_id)
+        if not isinstance(relation, Table | View):
+            return list(before)
+        known = {column.attnum: column for column in before}
+        return [known.get(c.id, c.name) for c in relation.columns if not c.dropped and not c.hidden]
 
     def _item(self, item: Any) -> list[Any]:
         """An entry of a list, or those that its `*` stands for."""
@@ -287,11 +323,15 @@ class NameResolver:
         before = [column for column in old.columns if not column.dropped and not column.hidden]
         known = {c.id: given[at] if at < len(given) else c.name for at, c in enumerate(before)}
         after = [column for column in new.columns if not column.dropped and not column.hidden]
-        wanted = [known.get(column.id) or _free(column.name, known.values()) for column in after]
+        wanted = [known.get(column.id) or _free(column.name, {*known.values(), *self._using}) for column in after]
         while wanted and wanted[-1] == after[len(wanted) - 1].name:
             wanted.pop()
         made = {key: value for key, value in made.items() if key != "alias"}
         visible = alias.get("aliasname", old_name)
+        if wanted and not given:
+            self.former_names.add(f"{visible}()")
+        if not alias and (wanted or visible != made["relname"]):
+            self.former_names.add(visible)
         if wanted:
             made["alias"] = {"aliasname": visible, "colnames": [{"String": {"sval": name}} for name in wanted]}
         elif "aliasname" in alias or visible != new_name:
@@ -314,6 +354,14 @@ def _visible_names(node: Any) -> Iterator[str]:
             yield from _visible_names(value)
 
 
+def _using_names(node: Any) -> Iterator[str]:
+    """The columns in the USING clauses of a query."""
+    if isinstance(node, dict):
+        yield from (item["String"]["sval"] for item in node.get("JoinExpr", {}).get("usingClause", []))
+    for inner in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        yield from _using_names(inner)
+
+
 def _free(name: str, taken: Any) -> str:
     """The name of a column that the query does not know, different from those that it knows."""
     found, number = name, 0
@@ -327,13 +375,14 @@ def _free(name: str, taken: Any) -> str:
 
 
 def _names_places(node: Any) -> bool:
-    """Whether a FROM item of the query has names for its columns."""
+    """Whether a FROM item of the query has names for its columns, or is a join with an alias."""
     if isinstance(node, list):
         return any(map(_names_places, node))
     if not isinstance(node, dict):
         return False
     item = node.get("RangeVar") or node.get("RangeFunction", {})
-    return "colnames" in item.get("alias", {}) or any(map(_names_places, node.values()))
+    own = "colnames" in item.get("alias", {}) or "alias" in node.get("JoinExpr", {})
+    return own or any(map(_names_places, node.values()))
 
 
 class _OfPolicy(NamedTuple):
@@ -364,19 +413,22 @@ class DependentViews:
 
     @classmethod
     async def of(
-        cls, ddl: Ddl, *relations: int, columns: Sequence[str] | None = None, word: str | None = None
+        cls, ddl: Ddl, *relations: int, columns: Sequence[str] | None = None, word: str | None = None, added: str = ""
     ) -> DependentViews:
         """Lock the views and learn what their names mean now.
 
         `word`: views whose text has it are taken, too: the name of a function, or of a schema with functions.
         `columns`: what the columns are called that are about to change, before and after; views that neither name them
         nor give names to columns by their places stay as they are.
+        `added`: the name of a new column, which must not get in the way of a USING clause.
         """
 
         def concerns(its: View) -> bool:
             if set(relations).isdisjoint(its.depends_on) and (word is None or word not in its.query):
                 return False
-            return columns is None or any(n in its.query for n in columns) or _names_places(parse_query(its.query))
+            if columns is None or any(name in its.query for name in columns):
+                return True
+            return _names_places(parse_query(its.query)) or added in _using_names(parse_query(its.query))
 
         found = []
         for known, its in list(ddl.catalog.queries()):
@@ -407,13 +459,12 @@ class DependentViews:
         """Write their queries again where the change would alter what they mean."""
         for relation, query, uses in self._views:
             names = [column.name for column in relation.columns if not column.hidden]
-            text = stored_text(NameResolver(ddl, uses, query).visit(query), names)
-            changed: Any = text
-            if isinstance(relation, Table):
-                assert relation.query is not None, "a materialized view has a query"
-                changed = msgspec.structs.replace(relation.query, query=text)
-            if changed != relation.query:
-                await ddl.put(msgspec.structs.replace(relation, query=changed, version=relation.version + 1))
+            view = relation.query if isinstance(relation, Table) else relation
+            assert isinstance(view, View), "a materialized view has a query"
+            changed = _renewed(ddl, view, query, uses, names)
+            if changed != view:
+                made = msgspec.structs.replace(relation, query=changed) if isinstance(relation, Table) else changed
+                await ddl.put(msgspec.structs.replace(made, version=relation.version + 1))
         for routine, statements in self._routines:
             if ddl.catalog.routines.get(routine.id) is None:
                 continue  # it went with what it used
@@ -422,9 +473,13 @@ class DependentViews:
         for table_id, oid, place, query, uses in self._policies:
             table = ddl.catalog.table_by_id(table_id)
             assert table is not None, "it is locked"
-            text = stored_text(NameResolver(ddl, uses, query).visit(query), [UNNAMED])
             policies = tuple(
-                _with_query(policy, place, text) if policy.oid == oid else policy for policy in table.policies
+                msgspec.structs.replace(
+                    policy, **{place: _renewed(ddl, getattr(policy, place), query, uses, [UNNAMED])}
+                )
+                if policy.oid == oid
+                else policy
+                for policy in table.policies
             )
             if policies != table.policies:
                 await ddl.put(msgspec.structs.replace(table, policies=policies, version=table.version + 1))
@@ -455,5 +510,9 @@ def _names_now(ddl: Ddl, view: View) -> tuple[Node, NameUses]:
     return query, uses
 
 
-def _with_query(policy: Policy, place: str, text: str) -> Policy:
-    return msgspec.structs.replace(policy, **{place: msgspec.structs.replace(getattr(policy, place), query=text)})
+def _renewed(ddl: Ddl, view: View, query: Node, uses: NameUses, names: Sequence[str]) -> View:
+    """A view whose query, which `uses` tells the meaning of, is written for the catalog as it is now."""
+    resolver = NameResolver(ddl, uses, query)
+    text = stored_text(resolver.visit(query), names)
+    former = tuple(sorted(resolver.former_names.union(view.former_names)))
+    return msgspec.structs.replace(view, query=text, former_names=former)

@@ -44,11 +44,19 @@ from shardforge.sql.session.privilege_functions import has_privilege, has_role
 from shardforge.sql.session.search_objects import SearchObjects
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.partition_constraints import partition_constraint
-from shardforge.sql.stored.printer import Style, body_text, policy_text, rule_text, view_rule_text, view_text
+from shardforge.sql.stored.printer import (
+    Style,
+    body_text,
+    policy_text,
+    pretty_text,
+    rule_text,
+    view_rule_text,
+    view_text,
+)
 from shardforge.sql.stored.routines import options_text, quoted_body
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.stored.triggers import pretty_condition, trigger_text
+from shardforge.sql.stored.triggers import trigger_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.integers import regprocedure_text, written_oid
@@ -337,7 +345,7 @@ class CatalogFunctions(SearchObjects):
         function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
         referenced = self._reader.name_by_id(trigger.constraint_table) or ""
         if pretty and trigger.condition is not None:
-            trigger = replace(trigger, condition=pretty_condition(table, trigger.condition))
+            trigger = replace(trigger, condition=pretty_text(self._reader, table, trigger.condition, of_trigger=True))
         return self.visible(trigger_text(table, trigger, on, function, referenced))
 
     def get_ruledef(self, oid: int, pretty: bool) -> str | None:

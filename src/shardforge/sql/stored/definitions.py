@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.domains import over_value, value_table
+from shardforge.sql.bind.domains import value_table
 from shardforge.sql.catalog.descriptors import (
     Check,
     Domain,
@@ -26,7 +26,7 @@ from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.expressions import bind_stored, columns_of
-from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.stored.printer import pretty_text
 from shardforge.sql.stored.shown import Reader
 
 _COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
@@ -72,12 +72,6 @@ def collation_below(table: Table, part: IndexColumn) -> str:
     return named.pop() if len(named) == 1 else ""
 
 
-@lru_cache(maxsize=1024)
-def _pretty(text: str, columns: tuple[tuple[int, str, int, int], ...], table: _Same) -> str:
-    names = {column_id: name for column_id, name, _, _ in columns}
-    return expression_text(bind_stored(table.table, text), names, pretty=True)
-
-
 def _options(index: Index) -> str:
     options = [_option(*option.split("=", 1)) for option in index.options]
     return f" WITH ({', '.join(options)})" if options else ""
@@ -103,8 +97,7 @@ class Definitions:
 
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""
-        shown = _pretty(text, _shape(table), _Same(table)) if pretty else text
-        return self._reader.visible(shown)
+        return pretty_text(self._reader, table, text) if pretty else self._reader.visible(text)
 
     def collation(self, kept: str) -> str:
         """The name of what a column keeps of a collation."""
@@ -244,11 +237,8 @@ class Definitions:
 
     def domain_check(self, domain: Domain, check: Check, *, pretty: bool = False) -> str:
         """A domain's CHECK as a clause."""
-        text = check.expression
-        if pretty:
-            bound = bind_stored(value_table(domain.type_oid, domain.typmod), text)
-            text = expression_text(over_value(bound), {}, pretty=True)
-        return f"CHECK ({self._reader.visible(text)})" + ("" if check.validated else " NOT VALID")
+        text = self.expression(value_table(domain.type_oid, domain.typmod), check.expression, pretty=pretty)
+        return f"CHECK ({text})" + ("" if check.validated else " NOT VALID")
 
     def constraint(self, oid: int, *, pretty: bool = False) -> str | None:
         """The clause of the constraint with an oid."""

@@ -1,10 +1,10 @@
-"""Expressions as SQL text, in PostgreSQL's own form: what pg_get_expr shows, and what descriptors store.
+"""Expressions as the SQL text that descriptors store. It has PostgreSQL's plain form, so pg_get_expr can show it.
 
 `expression_text` prints a bound expression: every implicit cast is written out, so binding the text again gives the
-same meaning whatever the search path. Plain form puts parentheses around each operator; `pretty` leaves out those
-that precedence makes needless, by PostgreSQL's rules. A regclass constant is printed as its oid, so that stored
-text survives a rename; `visible_names` turns it into a name for people.
-Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr, isSimpleNode, get_const_expr).
+same meaning whatever the search path. Each operator has parentheses around it.
+A regclass constant is printed as its oid, so that stored text survives a rename; `visible_names` turns it into a
+name for people.
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr, get_const_expr).
 """
 
 from __future__ import annotations
@@ -31,16 +31,6 @@ from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
-_FUNCTION_LIKE: Final = (
-    tree.Subscript,
-    tree.ArrayExpr,
-    tree.RowExpr,
-    tree.FieldSelect,
-    tree.Coalesce,
-    tree.MinMax,
-    tree.NullIf,
-    tree.Case,
-)
 _BEFORE_CASE: Final = re.compile(" *\0")
 """What stands where a CASE begins: PostgreSQL begins a line there."""
 
@@ -91,11 +81,9 @@ def cast_argument(expression: tree.Expression) -> tree.Expression:
     return expression.arg
 
 
-def expression_text(
-    expression: tree.Expression, columns: Mapping[int, str] | Mapping[int, tuple[str, str]], *, pretty: bool = False
-) -> str:
+def expression_text(expression: tree.Expression, columns: Mapping[int, str] | Mapping[int, tuple[str, str]]) -> str:
     """The expression as SQL; `columns` maps column ids to names, or to (row, name). Raises: 0A000 for a subquery."""
-    return _BEFORE_CASE.sub("\n", _Printer(columns, pretty=pretty).show(expression))
+    return _BEFORE_CASE.sub("\n", _Printer(columns).show(expression))
 
 
 def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
@@ -109,9 +97,8 @@ def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
 
 
 class _Printer:
-    def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]], *, pretty: bool) -> None:
+    def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]]) -> None:
         self._columns = columns
-        self._pretty = pretty
         self._depth = 0
         """How many CASE the expression stands in."""
 
@@ -137,13 +124,13 @@ class _Printer:
             case tree.BoolOp():
                 return self._boolean(e)
             case tree.NullTest():
-                return self._outer(f"{self._inner(e.arg, e)} IS {'NOT ' if e.negated else ''}NULL")
+                return f"({self.show(e.arg)} IS {'NOT ' if e.negated else ''}NULL)"
             case tree.BooleanTest():
                 test = f"IS {'NOT ' if e.negated else ''}{e.test.upper()}"
-                return self._outer(f"{self._inner(e.arg, e)} {test}")
+                return f"({self.show(e.arg)} {test})"
             case tree.DistinctTest():
-                left, right = self._inner(e.left, e), self._inner(e.right, e)
-                text = self._outer(f"{left} IS DISTINCT FROM {right}")
+                left, right = self.show(e.left), self.show(e.right)
+                text = f"({left} IS DISTINCT FROM {right})"
                 return f"(NOT {text})" if e.negated else text
             case tree.Case():
                 return self._case(e)
@@ -165,11 +152,11 @@ class _Printer:
             case tree.ScalarArrayOp():
                 operator = _spelled(e.proc)
                 word = "ANY" if e.use_or else "ALL"
-                left, right = self._inner(e.left, e), self._inner(e.array, e)
-                return self._outer(f"{left} {operator} {word} ({right})")
+                left, right = self.show(e.left), self.show(e.array)
+                return f"({left} {operator} {word} ({right}))"
             case tree.Collated(collation=name):
                 collation = quote_qualified("pg_catalog" if own_oid(name) else None, name)
-                return self._outer(f"{self._inner(e.arg, e)} COLLATE {collation}")
+                return f"({self.show(e.arg)} COLLATE {collation})"
             case tree.RowCompare():
                 return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
             case _:
@@ -178,25 +165,18 @@ class _Printer:
     def _list(self, items: tuple[tree.Expression, ...]) -> str:
         return ", ".join(self.show(item) for item in items)
 
-    def _outer(self, text: str) -> str:
-        return text if self._pretty else f"({text})"
-
-    def _inner(self, e: tree.Expression, parent: tree.Expression) -> str:
-        text = self.show(e)
-        return f"({text})" if self._pretty and not _is_simple(e, parent) else text
-
     def _call(self, e: tree.Call) -> str:
         if is_cast(e):
             return self._cast(e)
         operator = _operator_of(e.proc)
         if operator is not None and len(e.args) == 2:
-            left, right = self._inner(e.args[0], e), self._inner(e.args[1], e)
-            return self._outer(f"{left} {_spelled(e.proc)} {right}")
+            left, right = self.show(e.args[0]), self.show(e.args[1])
+            return f"({left} {_spelled(e.proc)} {right})"
         if operator is not None and len(e.args) == 1:
-            operand = self._inner(e.args[0], e)
+            operand = self.show(e.args[0])
             if operator == "-" and operand.replace(".", "").isdigit():  # a sign before a bare number would belong to it
                 operand = f"'{operand}'::{format_type(e.args[0].type)}"
-            return self._outer(f"{_spelled(e.proc)} {operand}")
+            return f"({_spelled(e.proc)} {operand})"
         special = _SQL_SYNTAX.get(e.name)
         if special is not None:
             return special(self, e)
@@ -229,12 +209,10 @@ class _Printer:
         target = format_type(e.type, typmod)
         if isinstance(arg, tree.Const) and arg.type == e.type and arg.typmod < 0:
             return f"{_quoted(arg.value, arg.type)}::{target}"
-        if self._pretty:
-            return f"{self._inner(arg, e)}::{target}"
         return f"({self.show(arg)})::{target}"
 
     def _domain(self, value: tree.Expression, name: str) -> str:
-        return f"{self.show(value)}::{name}" if self._pretty else f"({self.show(value)})::{name}"
+        return f"({self.show(value)})::{name}"
 
     def _field(self, e: tree.FieldSelect) -> str:
         if not is_composite(e.arg.type):
@@ -244,9 +222,9 @@ class _Printer:
 
     def _boolean(self, e: tree.BoolOp) -> str:
         if e.op == "not":
-            return self._outer(f"NOT {self._inner(e.args[0], e)}")
+            return f"(NOT {self.show(e.args[0])})"
         word = f" {e.op.upper()} "
-        return self._outer(word.join(self._inner(item, e) for item in e.args))
+        return f"({word.join(map(self.show, e.args))})"
 
     def _case(self, e: tree.Case) -> str:
         margin = "    " * self._depth
@@ -269,48 +247,6 @@ class _Printer:
             else:
                 text += f"[{high}]"
         return text
-
-
-def _is_simple(e: tree.Expression, parent: tree.Expression) -> bool:
-    """Whether `e` needs no parentheses inside `parent` in pretty form (isSimpleNode)."""
-    if isinstance(e, (tree.Const, tree.ColumnRef, tree.Placeholder, *_FUNCTION_LIKE)):
-        return True
-    if isinstance(e, (tree.ScalarArrayOp, tree.RowCompare)):
-        return False
-    if isinstance(e, _CASTS):
-        return _is_simple(e.arg, e)
-    if isinstance(e, tree.Call):
-        if is_cast(e) or _operator_of(e.proc) is None:
-            return True
-        if isinstance(parent, tree.Call) and not is_cast(parent):
-            outer = _operator_of(parent.proc)
-            if outer is not None:
-                return _binds_tighter(e, parent, outer)
-        return _inside(parent)
-    if isinstance(e, tree.BoolOp) and isinstance(parent, tree.BoolOp):
-        if e.op == "or":
-            return parent.op == "or"
-        return parent.op in ("and", "or")
-    return (not isinstance(e, tree.BoolOp) and _inside(parent)) or isinstance(parent, _FUNCTION_LIKE)
-
-
-def _inside(parent: tree.Expression) -> bool:
-    """Whether an operator needs no parentheses in `parent`: a function's argument, AND, OR, NOT."""
-    if isinstance(parent, tree.Call):
-        return not is_cast(parent) and _operator_of(parent.proc) is None and parent.name != "timezone"
-    return isinstance(parent, (tree.BoolOp, *_FUNCTION_LIKE))
-
-
-def _binds_tighter(e: tree.Call, parent: tree.Call, outer: str) -> bool:
-    own = _operator_of(e.proc)
-    if len(e.args) != 2 or len(parent.args) != 2 or own is None:
-        return False
-    if own not in "+-*/%" or outer not in "+-*/%":
-        return False
-    own_high, outer_high = own in "*/%", outer in "*/%"
-    if own_high != outer_high:
-        return own_high
-    return e is parent.args[0]
 
 
 def _quoted(value: Any, oid: int) -> str:
@@ -349,7 +285,7 @@ def _timezone(printer: _Printer, e: tree.Call) -> str:
     if len(e.args) != 2:
         return f"timezone({printer._list(e.args)})"
     zone, moment = e.args
-    return f"({printer._inner(moment, e)} AT TIME ZONE {printer._inner(zone, e)})"
+    return f"({printer.show(moment)} AT TIME ZONE {printer.show(zone)})"
 
 
 def _keyword(text: str) -> Callable[[_Printer, tree.Call], str]:

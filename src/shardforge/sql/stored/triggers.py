@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_triggerdef_work
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.casts import coerce_boolean
@@ -15,9 +15,7 @@ from shardforge.sql.bind.tables import new_row, open_row
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
-from shardforge.sql.parse import Node, parse_expression
-from shardforge.sql.stored.ruleutils import expression_text
-from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.parse import Node
 
 _EVENTS: Final = (("i", "INSERT", 4), ("d", "DELETE", 8), ("u", "UPDATE", 16), ("t", "TRUNCATE", 32))
 _TIMINGS: Final = {"a": ("AFTER", 0), "b": ("BEFORE", 2), "i": ("INSTEAD OF", 64)}
@@ -36,16 +34,6 @@ def bind_condition(
         scope.namespace.append(open_row(scope, table, alias, ids))
         shown |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
-
-
-def pretty_condition(table: Table, text: str) -> str:
-    """A stored WHEN with as few brackets as it needs."""
-    if ".*" in text:
-        return text.removeprefix("(").removesuffix(")")
-    catalog: Any = None
-    environment = BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT)
-    bound, shown = bind_condition(environment, table, parse_expression(text), table)
-    return expression_text(bound, shown, pretty=True)
 
 
 def type_bits(trigger: Trigger) -> int:

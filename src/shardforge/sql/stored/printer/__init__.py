@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind.casts import resolve_unknown
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.scope import Node, Scope, Shared
@@ -35,7 +36,7 @@ from shardforge.sql.stored.printer.state import STEP, Printer, Style, finished
 from shardforge.sql.stored.routines import has_block, standard_body
 from shardforge.sql.stored.shown import Reader
 
-__all__ = ["Style", "body_text", "policy_text", "rule_text", "view_rule_text", "view_text"]
+__all__ = ["Style", "body_text", "policy_text", "pretty_text", "rule_text", "view_rule_text", "view_text"]
 
 _REGISTERED = (comparisons,)
 """It registers what it prints when it is imported, as the modules that the queries import do."""
@@ -55,7 +56,9 @@ def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Nod
     scope = Scope(Shared(env))
     scope.shared.silent = 1
     bind_query(scope, node["SelectStmt"])
-    return Printer(reader, env, style, stored=True), node
+    p = Printer(reader, env, style, stored=True)
+    p.ranges.former_names = view.former_names
+    return p, node
 
 
 def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
@@ -81,10 +84,36 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
     """The condition of a policy, which is stored as the WHERE of a query over its table."""
     p, node = _bound_query(reader, query, style)
     select = node["SelectStmt"]
-    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname")  # only a rename gives it one
-    p.ranges.former_names = p.ranges.former_columns = {alias}
+    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")  # only a rename gives it one
+    p.ranges.former_names = {*query.former_names, alias, f"{alias}()"}
     with p.ranges.query(select["fromClause"]), p.qualifying(False):
         return finished(p.hidden(select["whereClause"]).text)
+
+
+def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str]) -> Scope:
+    """A scope inside one that has rows of a table under these names. Bare columns are those of a single row."""
+    outer = Scope(Shared(env))
+    for name in rows:
+        outer.namespace.append(open_row(outer, table, name, new_row(outer.shared, table)))
+        outer.namespace[-1].unqualified = len(rows) == 1
+    return Scope(outer.shared, outer)
+
+
+def pretty_text(reader: Reader, table: Table, stored: str, *, of_trigger: bool = False) -> str:
+    """Stored expressions over a table's columns, or over `old` and `new`, with as few parentheses as they need."""
+    env, rows = _environment(reader), _SIDES if of_trigger else (table.name,)
+    scope, p = _scope_with_rows(env, table, rows), Printer(reader, env, Style(pretty=True), stored=True)
+    scope.shared.silent, env.keep_conversions = 1, True  # so a cast of ARRAY[...] does not move to the elements
+    p.in_domain = not table.id
+    try:
+        targets = parse(f"SELECT {reader.visible(stored)}")[0].node["SelectStmt"]["targetList"]
+        nodes = [item["ResTarget"]["val"] for item in targets]
+        for node in nodes:
+            resolve_unknown(scope, bind_in(scope, node, "check"), None)
+        with p.ranges.query([], [(row, row) for row in rows]), p.qualifying(of_trigger):
+            return finished(", ".join(p.hidden(node).text for node in nodes))
+    except QueryError as error:
+        return _as_stored(reader, stored, error)
 
 
 def _rule_head(reader: Reader, relation: Table | View, name: str, event: str, style: Style) -> str:
@@ -112,11 +141,7 @@ def rule_text(reader: Reader, relation: Table | View, rule: Rule, style: Style) 
 def _rule_part(reader: Reader, relation: Table | View, text: str, style: Style, *, is_condition: bool) -> str:
     """The condition or an action of a rule. It is bound inside a scope that has the rows `old` and `new`."""
     env, node = _environment(reader), parse(f"SELECT {text}" if is_condition else text)[0].node
-    outer, table = Scope(Shared(env)), relation if isinstance(relation, Table) else relation.as_table()
-    for side in _SIDES:
-        outer.namespace.append(open_row(outer, table, side, new_row(outer.shared, table)))
-        outer.namespace[-1].unqualified = False
-    scope = Scope(outer.shared, outer)
+    scope = _scope_with_rows(env, relation if isinstance(relation, Table) else relation.as_table(), _SIDES)
     scope.depth = 0  # an action is a statement of its own
     ((kind, inner),) = node.items()
     try:

@@ -80,9 +80,7 @@ class RangeNames:
         self._uses = uses
         self.levels: list[Level] = []
         self.former_names: Container[str] = ()
-        """The aliases that only keep the name which a relation had before a rename. They are not printed."""
-        self.former_columns: Container[str] = ()
-        """The aliases whose lists of columns do the same."""
+        """The aliases that are not printed: see `View.former_names`."""
         self._taken: set[str] = set()
         self._entries: dict[int, Entry] = {}
         """By id() of the item."""
@@ -128,7 +126,7 @@ class RangeNames:
             entry.sources = _sources(entry, strings(node.get("usingClause", [])) if natural is None else natural[1])
         elif relation is not None:
             entry.own = _columns_of(relation)
-            entry.given = [] if entry.alias in self.former_columns else entry.given
+            entry.given = [] if f"{entry.alias}()" in self.former_names else entry.given
             entry.alias = None if entry.alias in self.former_names else entry.alias
         elif isinstance(item, SubqueryItem):
             entry.own = [output.name for output in item.query.outputs]

@@ -96,7 +96,7 @@ def column(p: Printer, referent: Referent) -> Term:
     """A column of a FROM item."""
     assert referent.column is not None, "it is no whole row"
     item, name = p.ranges.column(referent)
-    text = quote_qualified(item if item and p.qualifies else None, name)
+    text = "VALUE" if p.in_domain else quote_qualified(item if item and p.qualifies else None, name)
     return Term(text, Kind.COLUMN, name, _domain_of(p, referent.column))
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from shardforge.sql.bind.environment import USING_ALIAS
 from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import strings, written_type
@@ -386,8 +387,8 @@ def _join(p: Printer, entry: Entry) -> str:
     text += f"({joined})" if p.style.pretty and right.sides and not right.name else joined
     if entry.using:
         text += f" USING ({names_text(entry.using)})"
-        if "join_using_alias" in node:
-            text += f" AS {quote_identifier(node['join_using_alias']['aliasname'])}"
+        alias = node.get("join_using_alias", {}).get("aliasname", USING_ALIAS)
+        text += "" if alias.startswith(USING_ALIAS) else f" AS {quote_identifier(alias)}"
     elif "quals" in node:
         text += f" ON {p.enclosed(p.hidden(node['quals']).text)}"
     elif kind != "INNER":

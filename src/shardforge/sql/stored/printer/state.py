@@ -89,6 +89,8 @@ class Printer:
         self.indent = 0
         self.qualifies = True
         """Whether columns are printed with the names of their FROM items."""
+        self.in_domain = False
+        """Whether the only column is the VALUE of a domain's check."""
         self.routine = ""
         self.parameters: Sequence[str] = ()
         """The names of the routine whose body is printed, and of its input parameters."""
