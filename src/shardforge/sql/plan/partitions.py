@@ -38,7 +38,8 @@ class MayHold:
 
     def answer(self, values: Sequence[Any]) -> bool:
         """The answer for these values of `args`."""
-        given = [list(value.elements) if isinstance(value, Array) else value for value in values]
+        pairs = zip(self.tests, values, strict=True)
+        given = [list(value.elements) if test.many and isinstance(value, Array) else value for test, value in pairs]
         return self.map.may_hold(self.name, self.tests, given)
 
 
