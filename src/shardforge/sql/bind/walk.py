@@ -63,7 +63,9 @@ def _branches(kind: Any) -> tuple[str, ...] | None:
         return None
     if kind is tree.Const:
         return ()
-    return tuple(field.name for field in fields(kind) if not _WITHOUT_NODES.fullmatch(str(field.type)))
+    return tuple(
+        field.name for field in fields(kind) if field.compare and not _WITHOUT_NODES.fullmatch(str(field.type))
+    )
 
 
 _BRANCHES: dict[type, tuple[str, ...] | None] = {}

@@ -8,7 +8,7 @@ parent and all its expressions are over its inputs' columns.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree
@@ -423,8 +423,8 @@ class TableChange:
     index_expressions: dict[int, tuple[Expression | None, ...]]
     index_predicates: dict[int, Expression]
     references: tuple[Referenced, ...]
-    referencing: list[Referencing]
-    """Filled after all tables of a cycle are known."""
+    referencing: list[Referencing] = field(compare=False, repr=False)
+    """Filled after all tables of a cycle are known. Nothing that compares or walks a plan follows it."""
     defaults: dict[int, Expression]
     domains: tuple[tuple[int, Expression], ...]
     """(attnum, its value as one of the domain) of each column that is of a domain."""
