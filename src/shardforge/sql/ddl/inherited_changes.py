@@ -37,6 +37,7 @@ from shardforge.sql.ddl.inheritance import (
 from shardforge.sql.ddl.names import find_table, range_var, strings
 from shardforge.sql.ddl.partition_changes import as_stored
 from shardforge.sql.ddl.partition_rules import has_inherited_check
+from shardforge.sql.ddl.triggers import refuse_row_transitions
 
 Alter = Callable[[Ddl, Node], Awaitable[str]]
 _SAME: Final = frozenset(
@@ -292,6 +293,7 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     place = table.inheritance or Inheritance()
     if parent.id in place.parents:
         raise QueryError(f'relation "{parent.name}" would be inherited from more than once', "42P07")
+    refuse_row_transitions(table, "an inheritance child", "inheritance hierarchies")
     columns, checks = dict(place.columns), dict(place.checks)
     for column in build.visible_columns(parent):
         own = own_column(table, column)

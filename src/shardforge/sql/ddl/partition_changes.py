@@ -20,7 +20,8 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.inheritance import own_check, own_column
 from shardforge.sql.ddl.names import find, find_table, missing
 from shardforge.sql.ddl.partition_rules import check_persistence
-from shardforge.sql.ddl.partitions import check_rows, join, lineage, lock_whole, read_bound, same_definition
+from shardforge.sql.ddl.partitions import check_rows, join, lineage, lock_whole, pass_on, read_bound, same_definition
+from shardforge.sql.ddl.triggers import ENABLED, refuse_row_transitions, switch_for_partitions
 from shardforge.sql.parse import parse_expression
 
 _PASSED: Final = frozenset(
@@ -33,10 +34,6 @@ _PASSED: Final = frozenset(
         "AT_DropExpression",
         "AT_ValidateConstraint",
         "AT_AlterConstraint",
-        "AT_EnableTrig",
-        "AT_DisableTrig",
-        "AT_EnableAlwaysTrig",
-        "AT_EnableReplicaTrig",
     }
 )
 """Commands that are the same for a partition. Constraints come and go with `partitions.pass_on`."""
@@ -53,6 +50,8 @@ def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[N
             found.append({**command, "def": {"ColumnDef": as_stored(table, command["def"]["ColumnDef"])}})
         elif subtype == "AT_DropConstraint" and any(check.name == command["name"] for check in before.checks):
             found.append({**command, "missing_ok": True})
+        elif subtype in ENABLED:
+            found.append(switch_for_partitions(table, command))
         elif subtype in _PASSED:
             found.append(command)
     return found
@@ -111,6 +110,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError("circular inheritance not allowed", "42P07")
     check_persistence(table, temporary=bool(partition.temporary_session), verb="attach")
     _check_columns(table, partition)
+    refuse_row_transitions(partition, "a partition", "partitions")
     for key in table.foreign_keys:
         if key.target == partition.id:
             message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
@@ -176,6 +176,7 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     kept = tuple(oid for oid in table.partitions if oid != partition.id)
     table = replace(table, partitions=kept, version=table.version + 1)
     await ddl.put(table, alone)
+    await pass_on(ddl, partition)  # the partitions further down lose those triggers too
     await _check_referring(ddl, table, partition)
     return table
 

@@ -5,12 +5,13 @@ Source: PostgreSQL 15, src/backend/commands/trigger.c (CreateTriggerFiringOn, En
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes
@@ -147,6 +148,12 @@ def _check(trigger: Trigger, relation: Table | View) -> None:
     if isinstance(relation, View):
         detail = "Triggers on views cannot have transition tables."
         raise QueryError(f'"{relation.name}" is a view', "42809", detail=detail)
+    if trigger.row and relation.partitioning is not None:
+        detail = "ROW triggers with transition tables are not supported on partitioned tables."
+        raise QueryError(f'"{relation.name}" is a partitioned table', "0A000", detail=detail)
+    if trigger.row and (relation.bound is not None or (relation.inheritance and relation.inheritance.parents)):
+        where = "inheritance children" if relation.bound is None else "partitions"
+        raise QueryError(f"ROW triggers with transition tables are not supported on {where}", "0A000")
     if trigger.timing != "a":
         raise QueryError("transition table name can only be specified for an AFTER trigger", "42P17")
     if "t" in trigger.events:
@@ -163,6 +170,34 @@ def _check(trigger: Trigger, relation: Table | View) -> None:
         raise QueryError("OLD TABLE name and NEW TABLE name cannot be the same", "42P17")
 
 
+def refuse_row_transitions(table: Table, becomes: str, where: str) -> None:
+    """Raise 0A000 for a table that is to get a parent, and has a row trigger with a transition table."""
+    for trigger in table.triggers:
+        if trigger.row and (trigger.old_table or trigger.new_table):
+            raise QueryError(
+                f'trigger "{trigger.name}" prevents table "{table.name}" from becoming {becomes}',
+                "0A000",
+                detail=f"ROW triggers with transition tables are not supported in {where}.",
+            )
+
+
+def _check_new_row(table: Table, condition: Any) -> None:
+    """Raise for a WHEN of a BEFORE trigger that reads what the new row does not have yet: 0A000, 42P17."""
+    if isinstance(condition, list):
+        for item in condition:
+            _check_new_row(table, item)
+    if not isinstance(condition, dict):
+        return
+    names = [field.get("String", {}).get("sval", "*") for field in condition.get("ColumnRef", {}).get("fields", [])]
+    if names[:1] == ["new"]:
+        name = names[1] if names[1:] else "*"
+        if name in SYSTEM_COLUMNS:
+            raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW system columns", "0A000")
+        if any(c.generated is not None and not c.dropped and name in ("*", c.name) for c in table.columns):
+            raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW generated columns", "42P17")
+    _check_new_row(table, list(condition.values()))
+
+
 async def create_trigger(ddl: Ddl, node: Node) -> str:
     """CREATE [OR REPLACE] [CONSTRAINT] TRIGGER."""
     relation = await ddl.lock(_relation(ddl, node["relation"]), TableLockMode.SHARE_ROW_EXCLUSIVE)
@@ -175,6 +210,8 @@ async def create_trigger(ddl: Ddl, node: Node) -> str:
     condition = None
     if "whenClause" in node:
         condition = condition_text(ddl, table, node["whenClause"], row=row, events=events)
+        if timing == "b":
+            _check_new_row(table, node["whenClause"])
     transitions = {bool(t.get("isNew")): t["name"] for t in _transitions(node)}
     referenced = _relation(ddl, node["constrrel"]).id if "constrrel" in node else 0
     trigger = Trigger(
@@ -196,15 +233,49 @@ async def create_trigger(ddl: Ddl, node: Node) -> str:
     )
     _check(trigger, relation)
     old = next((t for t in table.triggers if t.name == name), None)
-    if old is not None and (not node.get("replace") or old.constraint or trigger.constraint):
-        raise QueryError(f'trigger "{name}" for relation "{table.name}" already exists', "42710")
+    if node.get("replace") and trigger.constraint:
+        raise QueryError("CREATE OR REPLACE CONSTRAINT TRIGGER is not supported", "0A000")
+    if old is not None:
+        _check_replaced(ddl, table, old, allowed=bool(node.get("replace")))
     trigger = replace(trigger, oid=await ddl.new_oid() if old is None else old.oid)
     if ddl.ctx.access is not None:
         ddl.ctx.access.check((Need("f", trigger.routine, "X"),))
+    others = tuple(t for t in table.triggers if t is not old)
     with ddl.permitted():  # TRIGGER is enough
-        await _put(ddl, relation, [*(t for t in table.triggers if t.name != name), trigger])
-    await pass_on(ddl, table)
+        await _put(ddl, relation, [*others, trigger])
+        if node.get("replace"):
+            await _make_room(ddl, table, trigger, None if old is None else old.oid)
+    await pass_on(ddl, replace(table, triggers=others))
     return "CREATE TRIGGER"
+
+
+def _check_replaced(ddl: Ddl, table: Table, old: Trigger, *, allowed: bool) -> None:
+    """Raise 42710 unless a new trigger may take the place of this one."""
+    what = f'trigger "{old.name}" for relation "{table.name}"'
+    if not allowed:
+        raise QueryError(f"{what} already exists", "42710")
+    if _source(ddl, table, old) is not None:
+        raise QueryError(f"{what} is an internal or a child trigger", "42710")
+    if old.constraint:
+        raise QueryError(f"{what} is a constraint trigger", "42710")
+
+
+async def _make_room(ddl: Ddl, table: Table, new: Trigger, replaced: int | None) -> None:
+    """Take from the partitions what a trigger replaces: the copies of the old one, and their own of its name."""
+    for found in partitions_of(ddl.catalog, table):
+        partition = await ddl.lock(found, TableLockMode.SHARE_ROW_EXCLUSIVE)
+        own = next((t for t in partition.triggers if t.name == new.name and (new.row or t.parent == replaced)), None)
+        if own is not None:
+            if own.constraint:
+                _check_replaced(ddl, partition, own, allowed=True)
+            await _put(ddl, partition, [t for t in partition.triggers if t is not own])
+        await _make_room(ddl, partition, new, None if own is None else own.oid)
+
+
+def _source(ddl: Ddl, table: Table | View, trigger: Trigger) -> Table | None:
+    """The partitioned table from which a partition has a trigger; None for a trigger of its own."""
+    above = None if isinstance(table, View) or table.bound is None else ddl.catalog.table_by_id(table.bound.parent)
+    return above if above is not None and any(t.oid == trigger.parent for t in above.triggers) else None
 
 
 def _transitions(node: Node) -> Iterable[dict[str, Any]]:
@@ -249,9 +320,11 @@ async def drop_trigger(ddl: Ddl, node: Node) -> str:
             raise QueryError(f'trigger "{name}" for table "{relation}" does not exist', "42704")
         table = await ddl.lock_exclusively(found)
         gone = _named(table, name)
-        if gone.parent:
-            place = f"trigger {name} on table {table.name}"
-            raise QueryError(f"cannot drop {place} because its table's trigger requires it", "2BP01")
+        above = _source(ddl, table, gone)
+        if above is not None:
+            needs = f"trigger {name} on table {above.name}"
+            message = f"cannot drop trigger {name} on table {table.name} because {needs} requires it"
+            raise QueryError(message, "2BP01", hint=f"You can drop {needs} instead.")
         await _put(ddl, table, [t for t in table.triggers if t is not gone])
         if isinstance(table, Table):
             await pass_on(ddl, table)
@@ -262,13 +335,12 @@ async def rename_trigger(ddl: Ddl, node: Node, name: str) -> None:
     """ALTER TRIGGER ... RENAME TO; those that partitions have because of it follow."""
     table = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     old = _named(table, node["subname"])
-    if old.parent:
-        above = None if not isinstance(table, Table) or table.bound is None else table.bound.parent
-        parent = None if above is None else ddl.catalog.table_by_id(above)
+    parent = _source(ddl, table, old)
+    if parent is not None:
         raise QueryError(
             f'cannot rename trigger "{old.name}" on table "{table.name}"',
             "XX000",
-            hint="" if parent is None else f'Rename the trigger on the partitioned table "{parent.name}" instead.',
+            hint=f'Rename the trigger on the partitioned table "{parent.name}" instead.',
         )
     await _rename(ddl, table, old, name)
 
@@ -310,13 +382,19 @@ ENABLED: Final = {
 
 async def enable_triggers(ddl: Ddl, table: Table, command: Node) -> Table:
     """ALTER TABLE ... ENABLE and DISABLE TRIGGER. ALL is about foreign keys too."""
-    kind, name = command["subtype"], command.get("name")
-    enabled = ENABLED[kind]
-    if name is not None:
-        _named(table, name)
-    changed = await _put(
-        ddl, table, [replace(t, enabled=enabled) if name in (None, t.name) else t for t in table.triggers]
-    )
+    kind, chosen = command["subtype"], _switched(table, command)
+    changed = await _put(ddl, table, [replace(t, enabled=ENABLED[kind]) if t in chosen else t for t in table.triggers])
     if not kind.endswith("All"):
         return changed
     return await switch_foreign_keys(ddl, changed, command)
+
+
+def _switched(table: Table, command: Node) -> Sequence[Trigger]:
+    if "sources" in command:
+        return [trigger for trigger in table.triggers if trigger.parent in command["sources"]]
+    return [_named(table, command["name"])] if "name" in command else table.triggers
+
+
+def switch_for_partitions(table: Table, command: Node) -> Node:
+    """ENABLE or DISABLE TRIGGER as a table's partitions carry it out: for the triggers that they have from it."""
+    return {**command, "sources": [trigger.oid for trigger in _switched(table, command)]}
