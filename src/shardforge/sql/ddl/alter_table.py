@@ -28,6 +28,7 @@ from shardforge.sql.ddl.backfill import has_rows
 from shardforge.sql.ddl.composite_types import alter_composite
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.drop_constraint import drop_constraint
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.inherited_changes import add_parent, alter_family, drop_parent
 from shardforge.sql.ddl.names import find, range_var
 from shardforge.sql.ddl.partition_changes import (
@@ -172,6 +173,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     if commands[0]["subtype"] == "AT_DetachPartition":
         await before_detaching(ddl, found, commands[0])
     table = await ddl.lock(found, mode)
+    await refuse_in_use(ddl, table, "ALTER TABLE", with_partitions=bool(node["relation"].get("inh")))
     if has_children(table) and not has_children(found):  # whom the commands concern, too
         raise OutdatedError
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]

@@ -24,6 +24,7 @@ from shardforge.sql.ddl import table_builder as build
 from shardforge.sql.ddl.backfill import build_index
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.definition import check_collation, sort_keys_of
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import checked_name, find, find_table, schema_of, strings
 from shardforge.sql.ddl.partition_keys import check_unique
 from shardforge.sql.ddl.storage_options import kept, read_options
@@ -66,6 +67,7 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     table = find_table(ddl, node["relation"])
     assert table is not None, "a missing table is an error here"
     table = await ddl.lock(table, mode)
+    await refuse_in_use(ddl, table, "CREATE INDEX", with_partitions=True)
     if node.get("accessMethod") == "rtree":
         ddl.notice('substituting access method "gist" for obsolete method "rtree"')
         node = {**node, "accessMethod": "gist"}

@@ -28,6 +28,7 @@ from shardforge.sql.ddl.definition import (
     read_constraint,
 )
 from shardforge.sql.ddl.exclusions import with_exclusion
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.inheritance import merge, read_parents, settled, tell_parents
 from shardforge.sql.ddl.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
@@ -102,6 +103,7 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
     assert found is not None, "a missing table is an error here"
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(found)
+    await refuse_in_use(ddl, found, "CREATE TABLE .. PARTITION OF")
     return await ddl.lock_exclusively(found)
 
 

@@ -32,6 +32,7 @@ from shardforge.sql.ddl.drop_column import remove_column, remove_uses
 from shardforge.sql.ddl.drop_index import drop_indexes, remove_index
 from shardforge.sql.ddl.drop_plan import DropPlan, settle
 from shardforge.sql.ddl.extensions import dropped_extension
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.inheritance import with_place
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import dropped_object
@@ -409,6 +410,7 @@ def _foreign_keys(table: Table | None) -> tuple[ForeignKey, ...]:
 async def _forget_storage(ddl: Ddl, relation: StoredRelation) -> None:
     """Let rows and positions be removed after the commit."""
     if isinstance(relation, Table):
+        await refuse_in_use(ddl, relation, "DROP TABLE")
         await ddl.mark_dropped(relation)
     if isinstance(relation, (Table, Sequence)):
         key = codec.sequence_key(relation.storage_id)

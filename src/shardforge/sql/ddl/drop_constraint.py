@@ -19,6 +19,7 @@ from shardforge.sql.ddl.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop import remove
 from shardforge.sql.ddl.drop_index import release_unique
 from shardforge.sql.ddl.drop_plan import DropPlan, settle
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.parse.statements import parse_query
 
 
@@ -42,6 +43,9 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
             return table
     for key in table.foreign_keys:
         if key.name == name:
+            target = ddl.catalog.table_by_id(key.target)
+            if target is not None:
+                await refuse_in_use(ddl, target, "ALTER TABLE", with_partitions=True)
             return await remove_foreign_key(ddl, table, key.oid)
     text = f'constraint "{name}" of relation "{table.name}" does not exist'
     if not command.get("missing_ok"):

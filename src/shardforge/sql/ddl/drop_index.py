@@ -13,12 +13,14 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop_plan import DropPlan, settle
+from shardforge.sql.ddl.in_use import refuse_in_use
 
 
 async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: bool) -> None:
     """DROP INDEX. Raises: 2BP01 for a constraint's index, or one that a foreign key needs."""
     for item in found:
         table = await ddl.lock_exclusively(item.table)
+        await refuse_in_use(ddl, table, "DROP INDEX")
         index = next((i for i in table.indexes if i.id == item.index.id), None)
         if index is None:
             raise QueryError(f'index "{item.index.name}" does not exist', "42704")

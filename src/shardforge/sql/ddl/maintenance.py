@@ -20,6 +20,7 @@ from shardforge.sql.ddl.alter_options import check_clusterable, cluster_on
 from shardforge.sql.ddl.backfill import count_rows
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.files import estimated_rows
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find, find_table, is_on, strings
 from shardforge.sql.ddl.statement_rights import maintainable
 from shardforge.sql.ddl.table_builder import column_named
@@ -132,6 +133,7 @@ async def cluster(ddl: Ddl, node: Node) -> str:
         assert table is not None, "a missing table is an error here"
         if node.get("indexname"):
             table = await ddl.lock_exclusively(table)
+            await refuse_in_use(ddl, table, "CLUSTER")
             check_clusterable(ddl, table, node["indexname"])
             if table.partitioning is None:
                 await cluster_on(ddl, table, {"name": node["indexname"]})

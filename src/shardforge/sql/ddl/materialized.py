@@ -20,6 +20,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.create_table import create_table_for_query
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find, missing, range_var, schema_of
 from shardforge.sql.ddl.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.table_builder import visible_columns
@@ -84,6 +85,7 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
     if concurrently and without_data:
         raise QueryError("CONCURRENTLY and WITH NO DATA options cannot be used together", "42601")
     if not concurrently:
+        await refuse_in_use(ddl, found, "REFRESH MATERIALIZED VIEW")
         table = await empty(ddl, await ddl.lock_exclusively(found))
         return await mark_populated(ddl, table, populated=False)
     table = await ddl.lock(found, TableLockMode.EXCLUSIVE)

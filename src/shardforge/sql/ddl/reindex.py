@@ -23,6 +23,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import build_index, entries_of
 from shardforge.sql.ddl.concurrently import IndexId, locked
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.table_builder import replace_index, with_index
 from shardforge.sql.functions.collators import LOOSE, index_keys
@@ -165,6 +166,7 @@ async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
     if found is None:
         return
     table, old = found
+    await refuse_in_use(ddl, table, "REINDEX TABLE")
     new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=_renewed(old))
     entries = entries_of(table, old)
     await ddl.mark_dropped(entries.table, entries.indexes)

@@ -15,6 +15,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl, DdlContext, Node
 from shardforge.sql.ddl.dependencies import visible_name
+from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.partitions import lineage
 from shardforge.sql.ddl.sequence_ddl import restarted
@@ -37,6 +38,8 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         if item["RangeVar"].get("inh"):
             await _partitions(ddl, tables, found)
     await _referencing(ddl, tables, cascade=node.get("behavior") == "DROP_CASCADE")
+    for table in tables.values():
+        await refuse_in_use(ddl, table, "TRUNCATE")
     firing = _triggers(ddl, tables.values())
     run = Run(ddl.ctx.execution, ())
     for triggers in firing:

@@ -84,6 +84,7 @@ class ExecContext:
         "outer",
         "params",
         "row_numbers",
+        "running",
         "session",
         "spill",
         "transaction",
@@ -113,6 +114,8 @@ class ExecContext:
         self.params: Sequence[Any] = ()
         self.outer: dict[ColumnId, Any] = {}
         self.deferral = Deferral()
+        self.running: dict[Running, Any] = {}
+        """The plans of the statements that have begun and not ended."""
 
     def virtual_context(self) -> VirtualContext:
         """What catalog tables make their rows from."""
@@ -135,7 +138,24 @@ class ExecContext:
     def transaction_ended(self) -> None:
         """Forget the transaction and what was deferred in it."""
         self.deferral = Deferral()
+        self.running.clear()
         self.transaction = None
+
+
+class Running:
+    """While this is entered, a plan is among `ExecContext.running`."""
+
+    __slots__ = ("_context", "_plan")
+
+    def __init__(self, context: ExecContext, plan: Any) -> None:
+        self._context = context
+        self._plan = plan
+
+    def __enter__(self) -> None:
+        self._context.running[self] = self._plan
+
+    def __exit__(self, *exc: object) -> None:
+        self._context.running.pop(self, None)
 
 
 class Run:

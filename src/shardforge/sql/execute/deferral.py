@@ -78,9 +78,9 @@ class Deferral:
         self._checks.append(pending)
         return True
 
-    def concerns(self, table: int) -> bool:
-        """Whether a change of this table has left work that still waits."""
-        return any(pending.table == table for pending in each(self._checks))
+    def of_table(self, table: int) -> list[Pending]:
+        """The work that changes of a table have left."""
+        return [pending for pending in each(self._checks) if pending.table == table]
 
     def set_all(self, *, deferred: bool) -> None:
         """SET CONSTRAINTS ALL."""

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
-from shardforge.sql.execute.context import NO_LIMIT, ExecContext, ManyRowsError, Row, Run, portions
+from shardforge.sql.execute.context import NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
 from shardforge.sql.execute.ctes import with_changes
 from shardforge.sql.execute.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.fewrows import FewRows, few_rows
@@ -99,7 +99,8 @@ class Executable:
     async def _change(self, root: Change, context: ExecContext, params: Sequence[Any]) -> Rows:
         assert context.transaction is not None, "a change is in a transaction"
         await context.transaction.stream()
-        count, rows = await self._whole(root.change, context, params)
+        with Running(context, self.plan.root):
+            count, rows = await self._whole(root.change, context, params)
         return Rows(count, rows)
 
     async def _whole(self, work: Callable[[Run], Awaitable[T]], context: ExecContext, params: Sequence[Any]) -> T:
@@ -158,7 +159,9 @@ class Executable:
                 yield batch
             return
         if self._precautions.collects:
-            for batch in chunks(await self._whole(root.all_rows, context, params)):
+            with Running(context, self.plan.root):
+                rows = await self._whole(root.all_rows, context, params)
+            for batch in chunks(rows):
                 yield batch
             return
         run = Run(context, params)
@@ -168,9 +171,10 @@ class Executable:
                 yield [row]
             return
         source = root.batches(run) if self._query is None or context.large is None else self._large(run, self._query)
-        async with aclosing(source) as batches:
-            async for batch in batches:
-                yield batch
+        with Running(context, self.plan.root):
+            async with aclosing(source) as batches:
+                async for batch in batches:
+                    yield batch
 
     async def _large(self, run: Run, query: Query) -> AsyncGenerator[list[Row], None]:
         """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""
@@ -220,15 +224,17 @@ class Executable:
         if isinstance(root, Insert) and not root.ends_as_whole:
             return None
         run = Run(context, ())
-        await root.begin(run)
+        with Running(context, self.plan.root):
+            await root.begin(run)
         return run
 
     async def finish_rows(self, whole: Run) -> None:
         """The last row of a COPY has come; `whole` is from `begin_rows`."""
         root = self._root
         assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
-        await root.end(whole)
-        await whole.finish()
+        with Running(whole.exec, self.plan.root):
+            await root.end(whole)
+            await whole.finish()
 
     async def insert_rows(
         self,
@@ -247,7 +253,8 @@ class Executable:
         count = done = 0
         try:
             for portion in portions(rows):
-                count += await root.insert(portion, run)
+                with Running(context, self.plan.root):
+                    count += await root.insert(portion, run)
                 done += len(portion)
                 await run.changed(len(portion))
         except DatabaseError as error:

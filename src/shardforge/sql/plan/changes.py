@@ -223,7 +223,10 @@ class ChangePlanner:
         for oid in table.referenced_by:
             source = self._catalog.table_by_id(oid)
             if source is not None:
-                yield from ((source, key) for key in source.foreign_keys if key.target == table.id and not key.parent)
+                above = None if source.bound is None else self._catalog.table_by_id(source.bound.parent)
+                inherited = () if above is None else [key.oid for key in above.foreign_keys]
+                keys = (key for key in source.foreign_keys if key.target == table.id and key.parent not in inherited)
+                yield from ((source, key) for key in keys)
 
 
 def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Referenced:

@@ -1,0 +1,55 @@
+"""DDL is refused on a table that the session itself still works with: locks only keep other sessions away.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (CheckTableNotInUse).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.context import ExecContext, Run
+from shardforge.sql.execute.deferrable_keys import Timing
+from shardforge.sql.execute.deferral import Pending
+from shardforge.sql.execute.partitions import tables_of
+from shardforge.sql.plan import nodes
+
+
+async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitions: bool = False) -> None:
+    """Raise 55006 if a statement around this one uses the table, or deferred work of its rows still waits."""
+    context: ExecContext = ddl.ctx.execution
+    if ddl.ctx.in_body and any(table.id in _tables_used(plan) for plan in context.running.values()):
+        raise _refusal(statement, table, "it is being used by active queries in this session")
+    for pending in context.deferral.of_table(table.id):
+        if not await _is_settled(pending, context):
+            raise _refusal(statement, table, "it has pending trigger events")
+    for partition in partitions_of(ddl.catalog, table) if with_partitions else ():
+        await refuse_in_use(ddl, partition, statement, with_partitions=True)
+
+
+async def _is_settled(pending: Pending, context: ExecContext) -> bool:
+    """A deferred unique or exclusion constraint is in the way only while rows conflict, as in PostgreSQL."""
+    if not isinstance(pending.constraint, Timing):
+        return False
+    try:
+        await pending.work(Run(context, ()))
+    except QueryError as error:
+        if error.sqlstate not in ("23505", "23P01"):
+            raise
+        return False
+    return True
+
+
+def _tables_used(plan: nodes.Node) -> Iterator[int]:
+    for node in nodes.all_below(plan):
+        if isinstance(node, nodes.TableScan):
+            yield node.table.id
+        elif isinstance(node, nodes.Modification):
+            yield from (change.table.id for change in tables_of(node.change))
+
+
+def _refusal(statement: str, table: Table, reason: str) -> QueryError:
+    return QueryError(f'cannot {statement} "{table.name}" because {reason}', "55006")
