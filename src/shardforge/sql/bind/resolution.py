@@ -8,7 +8,7 @@ parse_func.c (func_select_candidate, func_get_detail), src/backend/catalog/names
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Protocol, TypeVar
 
@@ -46,6 +46,8 @@ class FunctionCandidate:
     order: tuple[int, ...]
     spread: int = 0
     defaults: int = 0
+    has_twin: bool = False
+    """Whether another function takes the same arguments, by defaults or VARIADIC, so that neither can be chosen."""
 
 
 class Ambiguous:
@@ -216,8 +218,6 @@ def candidate(row: pgdata.ProcRow, count: int, names: tuple[str, ...], *, expand
         return FunctionCandidate(row, types, tuple(range(count)), spread)
     if count > total or count < total - row.pronargdefaults:
         return None
-    if expand and row.provariadic and count != total:
-        return None
     missing = total - count
     order = (*range(count), *([-1] * missing))
     return FunctionCandidate(row, row.proargtypes[:count], order, 0, missing)
@@ -226,7 +226,8 @@ def candidate(row: pgdata.ProcRow, count: int, names: tuple[str, ...], *, expand
 def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> FunctionCandidate | None:
     total = row.pronargs
     modes = row.proargmodes or ("i",) * total
-    inputs = [name for name, mode in zip(row.proargnames, modes, strict=False) if mode in ("i", "b", "v")]
+    given_modes = ("i", "b", "v", "o") if row.prokind == "p" else ("i", "b", "v")  # CALL names OUT parameters too
+    inputs = [name for name, mode in zip(row.proargnames, modes, strict=False) if mode in given_modes]
     if len(inputs) < total or count > total:
         return None
     order = [-1] * total
@@ -247,12 +248,14 @@ def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> Functio
 
 
 def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]:
-    """Of candidates with the same argument types, the one that is not variadic, or needs fewer defaults."""
+    """Of candidates with the same argument types, the one that is not variadic. Others are twins."""
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for candidate in candidates:
         other = by_types.get(candidate.types)
-        if other is None or (candidate.spread, candidate.defaults) < (other.spread, other.defaults):
+        if other is None or (other.spread and not candidate.spread):
             by_types[candidate.types] = candidate
+        elif bool(other.spread) == bool(candidate.spread):
+            by_types[candidate.types] = replace(other, has_twin=True)
     return list(by_types.values())
 
 
@@ -281,14 +284,12 @@ def choose(actual: tuple[int, ...], candidates: Sequence[FunctionCandidate]) -> 
     """The function for arguments of these types among those that take so many."""
     for exact in candidates:
         if exact.types == actual:
-            return exact
+            return AMBIGUOUS if exact.has_twin else exact
     fitting = [c for c in candidates if can_coerce_all(actual, c.types)]
     if not fitting:
         return MISSING
-    if len(fitting) == 1:
-        return fitting[0]
-    best = select_candidate(actual, fitting)
-    return AMBIGUOUS if best is None else best
+    best = fitting[0] if len(fitting) == 1 else select_candidate(actual, fitting)
+    return AMBIGUOUS if best is None or best.has_twin else best
 
 
 @lru_cache(maxsize=4096)

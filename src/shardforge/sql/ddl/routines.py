@@ -14,6 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import resolve_type_name
 from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target
 from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
@@ -51,6 +52,7 @@ _MODES: Final = {
 }
 _VOLATILITY: Final = {"immutable": "i", "stable": "s", "volatile": "v"}
 _PARALLEL: Final = {"safe": "s", "restricted": "r", "unsafe": "u"}
+_OF_PROCEDURES: Final = ("as", "language", "security", "set", "transform")
 _KINDS: Final = {"OBJECT_FUNCTION": "f", "OBJECT_PROCEDURE": "p", "OBJECT_ROUTINE": "fpa", "OBJECT_AGGREGATE": "a"}
 _WORDS: Final = {
     "OBJECT_FUNCTION": "function",
@@ -102,6 +104,8 @@ def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Para
             raise QueryError("functions cannot accept set arguments", "42P13")
         if any(p.mode == "v" and mode in INPUT_MODES for p in made):
             raise QueryError("VARIADIC parameter must be the last input parameter", "42P13")
+        if procedure and any(p.mode == "v" for p in made):
+            raise QueryError("VARIADIC parameter must be the last parameter", "42P13")
         same = [p for p in made if name and p.name == name]
         if any((p.mode in INPUT_MODES) == (mode in INPUT_MODES) or "b" in (p.mode, mode) for p in same):
             raise QueryError(f'parameter name "{name}" used more than once', "42P13")
@@ -146,6 +150,8 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
     """The routine with what the options say, but for its language and body."""
     for option in options:
         name, arg = option["DefElem"]["defname"], option["DefElem"].get("arg", {})
+        if routine.kind == "p" and name not in _OF_PROCEDURES:
+            raise QueryError("invalid attribute in procedure definition", "42P13")
         if name == "volatility":
             routine = replace(routine, volatility=_VOLATILITY[arg["String"]["sval"]])
         elif name == "strict":
@@ -186,6 +192,10 @@ def _body(node: Node, options: dict[str, Any]) -> tuple[str, bool]:
         if len(texts) > 1:
             raise QueryError(f'only one AS item needed for language "{options["language"]}"', "42P13")
         return texts[0], False
+    if "as" in options:
+        raise QueryError("duplicate function body specified", "42P13")
+    if options["language"] != "sql":
+        raise QueryError("inline SQL function body only valid for language SQL", "42P13")
     if "ReturnStmt" in written:
         return f"SELECT {deparse_expression(written['ReturnStmt']['returnval'])}", True
     statements = written["List"]["items"][0].get("List", {}).get("items", [])
@@ -225,6 +235,8 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
         standard = False
     else:
         source, standard = _body(node, options)
+    if standard and any(p.type_oid in POLYMORPHIC for p in parameters if p.mode in INPUT_MODES):
+        raise QueryError("SQL function with unquoted function body cannot have polymorphic arguments", "42P13")
     routine = Routine(
         id=0,
         name=checked_name(name),
@@ -265,7 +277,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         seen = environment(ddl)
         if not routine.standard_body:  # a body that is given as text may call itself
             seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])
-        validate(routine, seen)
+        validate(routine, seen, ddl.ctx.notice)
     routine = replace(routine, uses=uses_of(routine, environment(ddl)), source=resolved_source(ddl, routine))
     await ddl.put(routine)
 
@@ -346,7 +358,13 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
         written = [".".join(strings(item["TypeName"]["names"])) for item in target.get("objargs", [])]
         absent = f"{word} {'.'.join(names)}({','.join(written)}) does not exist"
         text = f"{word} {'.'.join(names)}({','.join(map(format_type, types))}) does not exist"
-        found = [r for r in found if types in ([p.type_oid for p in inputs(r)], [p.type_oid for p in r.parameters])]
+        # Where no mode is written, the list may have a procedure's OUT parameters too.
+        modes = {item["FunctionParameter"]["mode"] for item in target.get("objfuncargs", [])} - {"FUNC_PARAM_DEFAULT"}
+        by_inputs = [r for r in found if types == [p.type_oid for p in inputs(r)]]
+        by_all = [r for r in found if not modes and types == [p.type_oid for p in r.parameters]]
+        if by_inputs and by_all and by_all[0].kind == "p" and by_all[0].id != by_inputs[0].id:
+            raise QueryError(f'{word} name "{".".join(names)}" is not unique', "42725")
+        found = by_inputs or by_all
     if not found:
         if not missing_ok:
             raise QueryError(text, "42883")

@@ -14,7 +14,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.execute.expressions.calls import implementation_of
+from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.rows import evaluated_once, may_wait
 from shardforge.sql.functions.json_record import Column, check_columns, other_row, record_reader
@@ -29,7 +29,7 @@ SetFunction = Callable[[Any, Any], Iterable[Any]]
 
 def compile_set(call: tree.Call, layout: Layout) -> SetFunction:
     """A set-returning function as a function from a row to its values; none when it is strict and gets a NULL."""
-    found = implementation_of(call.proc, tuple(arg.type for arg in call.args), call.type, call.collation)
+    found = implementation_for(call)
     arguments = [compile_expression(arg, layout) for arg in call.args]
     function, strict, contextual = found.call, call.strict, found.needs_context
 

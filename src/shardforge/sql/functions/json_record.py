@@ -116,14 +116,15 @@ class _Reader:
         self.input = types.input_function(oid, settings, column.typmod)
         self.element = _Reader(Column(column.name, found.element, column.typmod), settings) if self.is_array else None
 
-    def read(self, item: _Item | None) -> Any:
+    def read(self, item: _Item | None, base: Any = None) -> Any:
+        """The value of an item. A row keeps the fields of `base` that the item lacks."""
         if item is None or item.kind == "null":
             return None
         if item.kind != "string":
             if self.element is not None:
                 return self.array(item)
             if self.fields is not None:
-                return _record(item, self.fields)
+                return _record(item, self.fields, base)
         value = self.input(item.json() if self.is_json else item.text())
         return types.apply_typmod(self.column.oid, self.column.typmod, value, False)
 
@@ -174,7 +175,7 @@ def _record(item: _Item, readers: Sequence[_Reader], base: Record | None = None)
         [
             base[at]
             if base is not None and reader.column.name not in fields
-            else reader.read(fields.get(reader.column.name))
+            else reader.read(fields.get(reader.column.name), None if base is None else base[at])
             for at, reader in enumerate(readers)
         ],
         tuple(reader.column.oid for reader in readers),
@@ -255,13 +256,18 @@ def _populating(function: str) -> Callable[[tuple[int, ...], int], Callable[...,
         if result != oids.RECORD and not types.is_row_type(result):
             raise QueryError(f"first argument of {function} must be a row type", "42804")
 
+        def checked(ctx: EvalContext, row: Record) -> Record:
+            if result != oids.RECORD:
+                ctx.session.routines.in_field_domains(row, result)
+            return row
+
         def one(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, _as_text: bool = False) -> Any:
             readers = _readers_of(ctx, function, result, base)
-            return base if value is None else _record(_read(value), readers, base)
+            return base if value is None else checked(ctx, _record(_read(value), readers, base))
 
         def many(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, _as_text: bool = False) -> Any:
             readers = _readers_of(ctx, function, result, base)
-            return () if value is None else _records(function, value, readers, base)
+            return () if value is None else (checked(ctx, row) for row in _records(function, value, readers, base))
 
         return many if function.endswith("recordset") else one
 

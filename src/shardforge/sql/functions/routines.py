@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation
 
 
-def stored_routine(oid: int, arg_types: tuple[int, ...], result_type: int, collation: str) -> Implementation:
-    """The function with an oid, for arguments of these types and this collation."""
+class Use(NamedTuple):
+    """A function with what one call says about it: the actual types, the collation, and a column definition list."""
+
+    oid: int
+    arg_types: tuple[int, ...]
+    result_type: int
+    collation: str = ""
+    columns: tuple[tuple[str, int, int], ...] = ()
+
+
+def stored_routine(use: Use) -> Implementation:
+    """The function for such a call."""
 
     def call(context: EvalContext, *values: Any) -> Any:
-        return context.session.routines.call(oid, arg_types, result_type, values, collation)
+        return context.session.routines.call(use, values)
 
     return Implementation(call, needs_context=True)

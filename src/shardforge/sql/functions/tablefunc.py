@@ -15,6 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_record import Column
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.routines import Use
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import apply_typmod, input_function
 from shardforge.turns import breathe
@@ -36,7 +37,7 @@ def normal_rand(context: EvalContext, count: int, mean: float, deviation: float)
 def _rows(context: EvalContext, query: str, width: int) -> list[Texts]:
     """The rows of a query that has so many columns. Raises: 22023, and what the query raises."""
     try:
-        found = context.session.routines.call(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY, (query, width))
+        found = context.session.routines.call(Use(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width))
     except QueryError as error:
         if error.sqlstate != "42P10":
             raise

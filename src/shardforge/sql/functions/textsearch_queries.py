@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.routines import Use
 from shardforge.sql.types import oids
 
 REWRITE: Final = 3685
@@ -19,16 +20,18 @@ STATISTICS_BY_WEIGHT: Final = 3690
 @implements("ts_stat1", context=True)
 def ts_stat(context: EvalContext, query: str) -> Any:
     """(word, documents that have it, places where it is) over the vectors that a query returns."""
-    return context.session.routines.call(STATISTICS, (oids.TEXT,), oids.RECORD, (query,))
+    return context.session.routines.call(Use(STATISTICS, (oids.TEXT,), oids.RECORD), (query,))
 
 
 @implements("ts_stat2", context=True)
 def ts_stat_by_weight(context: EvalContext, query: str, weights: str) -> Any:
     """The same of the places that have one of the weights."""
-    return context.session.routines.call(STATISTICS_BY_WEIGHT, (oids.TEXT, oids.TEXT), oids.RECORD, (query, weights))
+    return context.session.routines.call(
+        Use(STATISTICS_BY_WEIGHT, (oids.TEXT, oids.TEXT), oids.RECORD), (query, weights)
+    )
 
 
 @implements("tsquery_rewrite_query", context=True)
 def ts_rewrite(context: EvalContext, query: str, pairs: str) -> Any:
     """A text search query rewritten by each (target, substitute) that a query in SQL returns."""
-    return context.session.routines.call(REWRITE, (oids.TSQUERY, oids.TEXT), oids.TSQUERY, (query, pairs))
+    return context.session.routines.call(Use(REWRITE, (oids.TSQUERY, oids.TEXT), oids.TSQUERY), (query, pairs))

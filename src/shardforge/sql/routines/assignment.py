@@ -13,9 +13,11 @@ from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.domains import in_domains
 from shardforge.sql.bind.pathways import part_of
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.bind.tree import Expression, OutputColumn, Param, SubscriptAssignment
-from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.bind.tree import Expression, FieldSelect, OutputColumn, Param, SubscriptAssignment
+from shardforge.sql.catalog.descriptors import fields_of
+from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.routines.conversion import Given, as_row, converted
+from shardforge.sql.routines.extra_checks import extra_check
 from shardforge.sql.routines.fragments import Rows, value_of
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Fragment, Into, Target
@@ -46,6 +48,18 @@ def in_domain(frame: Frame, variable: Variable, value: Any) -> Any:
         bound = in_domains(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
         variable.rules = compile_expression(bound, {})
     return variable.rules((), Given(frame.context, (value,)))
+
+
+def field_rules(environment: BindEnvironment, type_oid: int) -> list[Function]:
+    """The checks of the domains in a row type's fields, over a row that is the first parameter."""
+    row, shared = environment.catalog.row_type(type_oid), Shared(environment)
+    rules = []
+    for place, field in enumerate(() if row is None else fields_of(row)):
+        value = FieldSelect(Param(0, type_oid), place, field.type_oid, field.typmod)
+        checked = in_domains(shared, value, field.domain)
+        if checked is not value:
+            rules.append(compile_expression(checked, {}))
+    return rules
 
 
 def _row(frame: Frame, slot: int, value: Any) -> Record | None:
@@ -165,12 +179,17 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
     targets = into.targets
     if len(targets) == 1 and not targets[0].fields:
         variable = frame.body.variables[targets[0].slot]
-        if variable.type == oids.RECORD or row_fields(frame.host.catalog, variable.type) is not None:
+        fields = None if variable.type == oids.RECORD else row_fields(frame.host.catalog, variable.type)
+        if variable.type == oids.RECORD or fields is not None:
             whole = record_of(columns, [None] * len(columns) if row is None else row)
             if len(columns) == 1 and isinstance(whole[0], Record) and variable.type == columns[0].type:
                 whole = whole[0]
+            elif fields is not None and row is not None and len(fields) != len(row):
+                _uneven(frame)
             store(frame, targets[0].slot, whole, oids.RECORD)
             return
+    if row is not None and len(row) != len(targets):
+        _uneven(frame)
     for place, target in enumerate(targets):
         if row is None or place >= len(row):
             put(frame, target, None, oids.UNKNOWN)
@@ -178,14 +197,22 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
             put(frame, target, row[place], columns[place].type)
 
 
+def _uneven(frame: Frame) -> None:
+    error = QueryError("number of source and target fields in assignment does not match", "42804")
+    extra_check(frame.host.settings, frame.host.notice, "strict_multi_assignment", error)
+
+
 def put_into(frame: Frame, into: Into, found: Rows, *, changes: bool) -> None:
     """The row of a statement with INTO. Raises: P0002 and P0003 as STRICT, or a change of several rows, demands."""
     if not found.rows and into.strict:
         raise QueryError("query returned no rows", "P0002")
-    if len(found.rows) > 1 and (into.strict or changes):
-        raise QueryError(
+    if len(found.rows) > 1:
+        error = QueryError(
             "query returned more than one row",
             "P0003",
             hint="Make sure the query returns a single row, or use LIMIT 1.",
         )
+        if into.strict or changes:
+            raise error
+        extra_check(frame.host.settings, frame.host.notice, "too_many_rows", error)
     put_row(frame, into, found.columns, found.rows[0] if found.rows else None)

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from shardforge.chunks import frozen
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.sql.bind import BindEnvironment, polymorphic
 from shardforge.sql.bind.environment import Variables
@@ -25,29 +24,31 @@ from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, outputs
 from shardforge.sql.catalog.trigger_functions import function_for
-from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.triggers import Event
+from shardforge.sql.functions.routines import Use
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.aggregates import fold
-from shardforge.sql.routines.assignment import in_domain, put, record_of
+from shardforge.sql.routines.assignment import field_rules, in_domain, put
 from shardforge.sql.routines.compilation import Types, compiled, read
 from shardforge.sql.routines.conversion import Given, as_row, converted
-from shardforge.sql.routines.fragments import Rows, meaning_of, rows_of, truth_of
+from shardforge.sql.routines.fragments import meaning_of, truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.provided import PROVIDED
 from shardforge.sql.routines.python import PYTHON, Interpreter, as_result
 from shardforge.sql.routines.raising import where
+from shardforge.sql.routines.sql_bodies import Arguments, as_expression, run_sql
 from shardforge.sql.routines.statements import Returned, block, output_row
 from shardforge.sql.routines.syntax import Fragment, Target
 from shardforge.sql.routines.triggers import begin, result_of, trigger_body
+from shardforge.sql.routines.validation import check_returns
 from shardforge.sql.routines.variables import Names
 from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Record
-from shardforge.turns import breathe, each
+from shardforge.turns import breathe
 
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""
@@ -118,8 +119,11 @@ class Routines:
         self.make_cursor = make_cursor
         self.pace = Pace()
         self.python = Interpreter(enabled=host.runs_python)
-        self._languages = {"sql": self._run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}
-        self._depth = 0
+        self._languages = {"sql": run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}
+        self._frames: list[Frame] = []
+        """The bodies that run, outermost first."""
+        self._field_rules: tuple[Any, list[Function]] = None, []
+        """The last answer of `field_rules`, behind what it was asked for."""
         self.trigger_depth = 0
         """How many triggers run inside each other."""
         self._portals = 0
@@ -127,7 +131,16 @@ class Routines:
     @property
     def running(self) -> bool:
         """Whether a statement is one of a body."""
-        return self._depth > 0
+        return bool(self._frames)
+
+    def call_stack(self) -> str:
+        """Where each running body stands, innermost first, as PG_CONTEXT shows it."""
+        lines = []
+        for frame in reversed(self._frames):
+            if frame.statement and frame.body.language == "plpgsql":
+                lines.append(f'SQL statement "{frame.statement}"')
+            lines.append(where(frame))
+        return "\n".join(lines)
 
     def portal_name(self) -> str:
         """A name for a cursor that was given none."""
@@ -141,14 +154,19 @@ class Routines:
         host = self._host
         return BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
 
-    def _body(
-        self, routine: Routine, arg_types: tuple[int, ...], result: int, kind: str = "function", collation: str = ""
-    ) -> Compiled:
-        key = (routine.id, arg_types, result, collation, self._host.where())
+    def _meaning(self) -> tuple[Any, ...]:
+        """What the meaning of a body depends on."""
+        return self._host.where(), self._host.settings.get("plpgsql.variable_conflict")
+
+    def _body(self, routine: Routine, use: Use, kind: str = "function") -> Compiled:
+        key = (use, self._meaning())
         found = self._bodies.get(key)
         if found is None:
-            found = compiled(routine, arg_types, result, self.environment(), kind=kind)
-            found.collation = collation
+            found = compiled(routine, use.arg_types, use.result_type, self.environment(), kind=kind)
+            found.collation = use.collation
+            if found.language == "sql":
+                found.fields = use.columns or found.fields
+                found.expression = as_expression(found, self.environment())
             self._bodies.put(key, found)
         return found
 
@@ -161,30 +179,45 @@ class Routines:
 
     # ---- functions -------------------------------------------------------------------------------
 
-    def call(
-        self, oid: int, arg_types: tuple[int, ...], result_type: int, values: Sequence[Any], collation: str = ""
-    ) -> Any:
+    def call(self, use: Use, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression. Raises: MustWaitError when the body has to wait."""
         context = self._host.context().eval
-        return context.steps.once(
-            lambda: run_now(context, self._called(oid, arg_types, result_type, values, collation))
-        )
+        return context.steps.once(lambda: run_now(context, self._called(use, values)))
 
-    async def _called(
-        self, oid: int, arg_types: tuple[int, ...], result_type: int, values: Sequence[Any], collation: str
-    ) -> Any:
-        routine = self._routine(oid)
+    def call_lazily(self, use: Use, argument: Callable[[int], Any]) -> Any:
+        """`call` for a function that is not strict; a body of one expression computes the arguments that it needs."""
+        routine, arguments = self._routine(use.oid), Arguments(argument, len(use.arg_types))
+        plan = self._body(routine, use).expression if routine.language == "sql" else None
+        if plan is None:
+            return self.call(use, [argument(place) for place in range(len(arguments))])
+        if plan.needs and self._host.access is not None:
+            self._host.access.check(plan.needs)
+        try:
+            return plan.function((), Given(self._host.context().eval, arguments))
+        except RecursionError:
+            raise too_deep() from None
+
+    def in_field_domains(self, row: Record, type_oid: int) -> None:
+        """Check the fields of a row that a function has made against their domains. Raises: 23502, 23514."""
+        host, key = self._host, (type_oid, self._meaning())
+        if key != self._field_rules[0]:
+            self._field_rules = key, field_rules(self.environment(), type_oid)
+        for rule in self._field_rules[1]:
+            rule((), Given(host.context().eval, (row,)))
+
+    async def _called(self, use: Use, values: Sequence[Any]) -> Any:
+        routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
             return await fold(
-                self._host.context().eval, self._host.catalog, routine, types, rows, result_type, self.pace
+                self._host.context().eval, self._host.catalog, routine, types, rows, use.result_type, self.pace
             )
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
         transaction = self._host.transaction()
         kept = transaction.enter_body(keep=routine.volatility != "v")
         try:
-            call = partial(self._call, routine, arg_types, result_type, values, collation)
+            call = partial(self._call, routine, use, values)
             return await (self._as_declared(routine, call) if _differs(routine) else call())
         finally:
             transaction.leave_body(kept)
@@ -192,21 +225,15 @@ class Routines:
     async def _as_declared(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
         """A call with what the routine's SET clauses say, and as its owner if it is SECURITY DEFINER."""
         settings = self._host.settings
-        mark = settings.mark()
         owner = self._host.catalog.role_by_id(routine.owner) if routine.security_definer else None
         try:
-            with settings.acting_as(owner):
-                for name, value in routine.settings:
-                    settings.set(name, value, local=True)
+            with settings.acting_as(owner), settings.for_call(routine.settings):
                 return await call()
         finally:
-            settings.rollback_to(mark)
             self._host.context()  # names are looked up as before
 
-    async def _call(
-        self, routine: Routine, arg_types: tuple[int, ...], result_type: int, values: Sequence[Any], collation: str
-    ) -> Any:
-        body = self._body(routine, arg_types, result_type, collation=collation)
+    async def _call(self, routine: Routine, use: Use, values: Sequence[Any]) -> Any:
+        body = self._body(routine, use)
         frame = Frame(body, self._host, self._host.context().eval, tuple(values))
         value = await self.run(frame)
         if not body.checked:
@@ -215,9 +242,9 @@ class Routines:
 
     async def run(self, frame: Frame) -> Any:
         """Run a body: its value, or its rows when it returns a set."""
-        self._depth += 1
+        self._frames.append(frame)
         try:
-            if self._depth > DEPTH_MAX:
+            if len(self._frames) > DEPTH_MAX:
                 raise too_deep()
             return await self._languages[frame.body.language](frame)
         except RecursionError:
@@ -227,7 +254,7 @@ class Routines:
                 error.context = f"{error.context}\n{where(frame)}".strip()
             raise
         finally:
-            self._depth -= 1
+            self._frames.pop()
 
     async def _run_python(self, frame: Frame) -> Any:
         body, found = frame.body, await self.python.call(frame)
@@ -249,22 +276,6 @@ class Routines:
         if not isinstance(signal, Returned):
             raise QueryError("control reached end of function without RETURN", "2F005")
         return _as_result(frame, signal.value, signal.type)
-
-    async def _run_sql(self, frame: Frame) -> Any:
-        body = frame.body
-        found = Rows((), [], 0)
-        for number, statement in enumerate(body.statements, 1):
-            frame.line = number
-            if self.pace.step():
-                await self.pace.rest()
-            last = number == len(body.statements)
-            found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
-        if body.result == oids.VOID:
-            return "" if [column.type for column in found.columns] == [oids.VOID] else None
-        rows = frozen(_sql_result(frame, found, row) for row in each(found.rows))
-        if body.returns_set:
-            return rows
-        return rows[0] if rows else None
 
     # ---- triggers --------------------------------------------------------------------------------
 
@@ -295,7 +306,7 @@ class Routines:
         own, table = function_for(trigger), event.table
         routine = own or self._routine(trigger.routine)
         names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
-        key = (routine.id, table.id, names, self._host.where())
+        key = (routine.id, table.id, names, self._meaning())
         body = self._bodies.get(key)
         if body is None:
             body = trigger_body(routine, self.environment(), trigger, table)
@@ -347,7 +358,7 @@ class Routines:
             given = Given(context.eval, params)
             values.append(await waited(partial(function, (), given), context.eval))
             types.append(argument.type)
-        body = self._body(routine, tuple(types), routine.result_type, "procedure")
+        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type), "procedure")
         frame = Frame(body, self._host, context.eval, tuple(values))
         frame.atomic = atomic or bool(routine.settings) or routine.security_definer
         run = partial(self.run, frame)
@@ -370,6 +381,7 @@ class Routines:
             value = next(results)
             given = procedure.bound.given[place] if procedure.bound.given else place
             argument = node["args"][given] if given >= 0 else {}
+            argument = argument.get("NamedArgExpr", {}).get("arg", argument)
             names = [
                 part["String"]["sval"] for part in argument.get("ColumnRef", {}).get("fields", []) if "String" in part
             ]
@@ -387,7 +399,8 @@ class Routines:
     async def do(self, source: str) -> None:
         """Run an anonymous block in PL/pgSQL."""
         body = Compiled("function inline_code_block", "plpgsql", [], oids.VOID, returns_set=False)
-        read(body, source, Names(), Types(self.environment(), body.variables))
+        read(body, source, Names(), Types(self.environment(), body.variables), self._host.settings)
+        check_returns(body)
         frame = Frame(body, self._host, self._host.context().eval, ())
         frame.atomic = self._host.in_block
         await self.run(frame)
@@ -423,34 +436,9 @@ def _as_result(frame: Frame, value: Any, type_oid: int) -> Any:
 def _in_domains(frame: Frame, value: Any) -> Any:
     """A result that keeps to the rules of the domains that are declared for it. Raises: 23502, 23514."""
     checked = frame.body.checked
-    if len(checked) == 1 and not frame.body.fields:
+    if not frame.body.fields or (frame.body.routine is not None and frame.body.routine.result_domain):
         return in_domain(frame, checked[0], value)
     for variable, part in zip(checked, value or (), strict=False):
         if variable.domain:
             in_domain(frame, variable, part)
     return value
-
-
-def _sql_result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
-    """A row of the last statement as a result of a function in SQL. Raises: 42P13."""
-    body, columns = frame.body, found.columns
-    if not body.fields and body.result == oids.RECORD:
-        return record_of(columns, row)
-    if body.fields:
-        if len(columns) == 1 and isinstance(row[0], Record):
-            return as_row(row[0], body.fields, frame.context)
-        if len(columns) != len(body.fields):
-            raise _mismatch(
-                body,
-                "Final statement returns too " + ("many" if len(columns) > len(body.fields) else "few") + " columns.",
-            )
-        return as_row(record_of(columns, row), body.fields, frame.context)
-    if len(columns) != 1:
-        raise _mismatch(body, "Final statement must return exactly one column.")
-    return converted(row[0], columns[0].type, body.result, -1, frame.context)
-
-
-def _mismatch(body: Compiled, detail: str) -> QueryError:
-    return QueryError(
-        f"return type mismatch in function declared to return {format_type(body.result)}", "42P13", detail=detail
-    )

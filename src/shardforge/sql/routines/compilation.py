@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse, parse_type_name
 from shardforge.sql.routines.frame import Compiled
-from shardforge.sql.routines.parser import Parser
+from shardforge.sql.routines.parser import PREFERRED, Parser
 from shardforge.sql.routines.python import PYTHON
 from shardforge.sql.routines.reader import TypeOf
 from shardforge.sql.routines.scanner import scan
@@ -154,11 +154,11 @@ def compiled(
         named = [parameter.name for parameter in routine.parameters if parameter.name]
         if twice := [name for name in named if named.count(name) > 1]:
             raise QueryError(f'parameter name "{twice[0]}" used more than once', "42P13")
-        read(body, routine.source, names, Types(environment, variables))
+        read(body, routine.source, names, Types(environment, variables), environment.settings)
     return body
 
 
-def read(body: Compiled, source: str, names: Names, type_of: TypeOf) -> None:
+def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: Any) -> None:
     """Parse a body in PL/pgSQL into `body`."""
     body.variables.append(Variable("found", oids.BOOL))
     body.changes_current = _CURRENT_OF.search(source) is not None
@@ -166,6 +166,7 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf) -> None:
     parser: Parser | None = None
     try:
         parser = Parser(source, names, body.variables, type_of)
+        parser.preferred = PREFERRED.get(settings.get("plpgsql.variable_conflict"), "")
         body.block = parser.parse()
     except DatabaseError as error:
         line = 1 if parser is None else parser.line
@@ -173,3 +174,4 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf) -> None:
         error.context = f"compilation of PL/pgSQL {body.name} near line {line}"
         raise
     body.fragments, body.returns, body.preferred = parser.fragments, parser.returns, parser.preferred
+    body.shadowing = parser.shadowing

@@ -52,6 +52,9 @@ async def do_open(frame: Frame, statement: syntax.Open) -> None:
     """OPEN."""
     host, name = frame.host, frame.values[statement.slot]
     if name is None:
+        variable = frame.body.variables[statement.slot]
+        if variable.constant:
+            raise QueryError(f'variable "{variable.name}" is declared CONSTANT', "22005")
         name = host.routines.portal_name()
     if name in host.cursors:
         raise QueryError(f'cursor "{name}" already in use', "42P03")

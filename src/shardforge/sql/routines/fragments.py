@@ -25,7 +25,7 @@ from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.conversion import Given, cast
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Dynamic, Fragment
-from shardforge.sql.routines.variables import Meaning, Shape
+from shardforge.sql.routines.variables import Meaning, Names, Shape, Variable
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
@@ -159,6 +159,7 @@ def _single(text: str) -> Statement:
 
 
 async def _run(frame: Frame, fragment: Fragment, plan: Query, most: int) -> Rows:
+    frame.statement = fragment.text
     try:
         return await collect(frame, plan.prepared, tuple(frame.values), most)
     except QueryError as error:
@@ -166,6 +167,8 @@ async def _run(frame: Frame, fragment: Fragment, plan: Query, most: int) -> Rows
         if fragment.text not in error.context:
             error.context = f'{error.context}\nSQL statement "{fragment.text}"'.strip()
         raise
+    finally:
+        frame.statement = ""
 
 
 async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int = 0) -> Rows:
@@ -201,10 +204,20 @@ async def text_of(frame: Frame, dynamic: Dynamic) -> tuple[str, list[Any], list[
 
 async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     text, values, types = await text_of(frame, dynamic)
+    # Of the body's names, the statement knows only the transition tables. Their rows follow the values of USING.
+    tables = Names()
+    for name, (slot, row_type) in dynamic.text.names.all_relations().items():
+        tables.relations[name] = len(values), row_type
+        values.append(frame.values[slot])
+        types.append(oids.RECORD_ARRAY)
+    variables = None
+    if tables.relations:
+        tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
+        variables = Meaning(tables, [Variable("", oid) for oid in types], {}, frame.host.catalog)
     found = Rows((), [], 0)
     for statement in parse(text):
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
-        prepared = frame.host.prepare_parsed(replace(statement, offset=0), types)
+        prepared = frame.host.prepare_parsed(replace(statement, offset=0), types, variables=variables)
         found = await collect(frame, prepared, values, most)
     return found

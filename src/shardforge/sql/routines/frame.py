@@ -13,6 +13,7 @@ from shardforge.sql.routines.variables import Fields, Variable
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.descriptors import Routine
+    from shardforge.sql.routines.fragments import Value
 
 
 @dataclass(slots=True, eq=False)
@@ -49,6 +50,12 @@ class Compiled:
     """See `bind.environment.Variables`."""
     returns: list[Return] = field(default_factory=list)
     """Every RETURN of a body in PL/pgSQL."""
+    shadowing: list[str] = field(default_factory=list)
+    """The variables that are declared with a name that is in use around them."""
+    expression: Value | None = None
+    """The body of a function in SQL, if that is one expression."""
+    fitting: object = None
+    """The columns of the last statement, once they have been found to make the result."""
 
 
 class Frame:
@@ -64,6 +71,7 @@ class Frame:
         "line",
         "parts",
         "results",
+        "statement",
         "types",
         "values",
         "word",
@@ -77,8 +85,10 @@ class Frame:
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
         self.results: list[Any] = []
         """Rows of a function that returns a set."""
-        self.errors: list[DatabaseError] = []
-        """Those whose handlers are running, innermost last."""
+        self.errors: list[tuple[DatabaseError, str]] = []
+        """The errors whose handlers are running, innermost last, each with where it arose."""
+        self.statement = ""
+        """The SQL statement that runs, if one does."""
         self.count = 0
         """ROW_COUNT."""
         self.atomic = True

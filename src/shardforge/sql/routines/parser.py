@@ -16,6 +16,8 @@ from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.types import oids
 from shardforge.turns import breathe
 
+PREFERRED: Final = {"use_column": "column", "use_variable": "variable"}
+"""The values of `variable_conflict`, as `bind.environment.Variables` has them."""
 _LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")
 _OPTIONS: Final = ("message", "detail", "hint", "errcode", "column", "constraint", "datatype", "table", "schema")
 _DIRECTIONS: Final = ("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
@@ -68,7 +70,7 @@ class Parser(Reader):
         if self.accept("variable_conflict"):
             if not self.token.is_word("error", "use_column", "use_variable"):
                 raise self.unexpected()
-            self.preferred = {"use_column": "column", "use_variable": "variable"}.get(self.advance().text, "")
+            self.preferred = PREFERRED.get(self.advance().text, "")
         elif self.accept("print_strict_params"):
             if not self.accept("off"):
                 raise unsupported("#print_strict_params")

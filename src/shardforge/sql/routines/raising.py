@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import QueryError
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.assignment import put
 from shardforge.sql.routines.conditions import checked_state, states_of
@@ -26,7 +26,6 @@ _FIELDS: Final = {
     "schema_name": "schema",
     "pg_exception_detail": "detail",
     "pg_exception_hint": "hint",
-    "pg_exception_context": "context",
 }
 
 
@@ -50,7 +49,7 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
     if not statement.level:
         if not frame.errors:
             raise QueryError("RAISE without parameters cannot be used outside an exception handler", "0Z002")
-        raise frame.errors[-1]
+        raise frame.errors[-1][0]
     fields: dict[str, Any] = {}
     state, message = statement.condition, None
     if statement.message is not None:
@@ -60,11 +59,11 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
         if value is None:
             raise QueryError("RAISE statement option cannot be null", "22004")
         text = shown(value, type_oid, frame.context)
+        if name in fields or (name == "errcode" and state) or (name == "message" and message is not None):
+            raise QueryError(f"RAISE option already specified: {name.upper()}", "42601")
         if name == "errcode":
             state = checked_state(text) if len(text) == 5 and text.upper() == text else states_of(text)[0]
         elif name == "message":
-            if message is not None:
-                raise QueryError("RAISE option already specified: MESSAGE", "42601")
             message = text
         else:
             fields[name] = text
@@ -79,7 +78,7 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
 
 async def do_assert(frame: Frame, statement: syntax.Assert) -> None:
     """ASSERT."""
-    if await truth_of(frame, statement.condition):
+    if frame.host.settings.get("plpgsql.check_asserts") == "off" or await truth_of(frame, statement.condition):
         return
     message = None
     if statement.message is not None:
@@ -89,7 +88,7 @@ async def do_assert(frame: Frame, statement: syntax.Assert) -> None:
 
 async def do_diagnostics(frame: Frame, statement: syntax.Diagnostics) -> None:
     """GET [STACKED] DIAGNOSTICS."""
-    error: DatabaseError | None = frame.errors[-1] if frame.errors else None
+    error, origin = frame.errors[-1] if frame.errors else (None, "")
     if statement.stacked and error is None:
         raise QueryError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler", "0Z002")
     for target, item in statement.items:
@@ -98,7 +97,9 @@ async def do_diagnostics(frame: Frame, statement: syntax.Diagnostics) -> None:
         elif item == "pg_routine_oid":
             put(frame, target, 0 if frame.body.routine is None else frame.body.routine.id, oids.OID)
         elif item == "pg_context":
-            put(frame, target, where(frame), oids.TEXT)
+            put(frame, target, frame.host.routines.call_stack(), oids.TEXT)
+        elif item == "pg_exception_context":
+            put(frame, target, origin, oids.TEXT)
         else:
             put(frame, target, getattr(error, _FIELDS[item]), oids.TEXT)
 

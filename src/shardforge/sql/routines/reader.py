@@ -48,6 +48,8 @@ class Reader:
         self.variables = variables
         self.fragments: list[Fragment] = []
         """All SQL that was met, for whoever wants to check it."""
+        self.shadowing: list[str] = []
+        """See `Compiled`."""
         self._type_of = type_of
         self._tokens = Pile(scan(text))
         self.at = 0
@@ -286,8 +288,14 @@ class Reader:
                 slots.append(slot)
         return slots
 
-    def _declaration(self) -> int | None:
+    def _declared_name(self) -> str:
         name = self.name()
+        if self.names.find((name,)) is not None:
+            self.shadowing.append(name)
+        return name
+
+    def _declaration(self) -> int | None:
+        name = self._declared_name()
         if self.accept("alias"):
             self.expect("for")
             aliased = (self.advance().text,) if self.token.kind == "parameter" else self.dotted_name()
@@ -344,7 +352,7 @@ class Reader:
         arguments: list[tuple[str, int]] = []
         if self.accept_sign("("):
             while True:
-                argument = self.name()
+                argument = self._declared_name()
                 start, depth = self.token.start, 0
                 while depth or not self.token.is_sign(",", ")"):
                     depth += self.token.is_sign("(") - self.token.is_sign(")")

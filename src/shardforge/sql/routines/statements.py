@@ -111,10 +111,9 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
         return signal
     finally:
         frame.parts -= 1
-    error.context = error.context or ""
     frame.values[statement.state_slot] = error.sqlstate
     frame.values[statement.state_slot + 1] = error.message
-    frame.errors.append(error)
+    frame.errors.append((error, f"{error.context}\n{host.routines.call_stack()}".strip()))
     try:
         return await run_body(frame, handler.body)
     finally:
@@ -258,7 +257,10 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
     depth, dims = statement.depth, array.dims
     if depth > len(dims):
         raise QueryError(f"slice dimension ({depth}) is out of the valid range 0..{len(dims)}", "2202E")
-    element = element_of(array_type)
+    element, first = element_of(array_type), statement.into.targets[0]
+    if not first.fields and bool(element_of(frame.body.variables[first.slot].type)) != bool(depth):
+        wanted = "... SLICE loop variable must" if depth else "loop variable must not"
+        raise QueryError(f"FOREACH {wanted} be of an array type", "42804")
     if depth == 0:
         row = next((item for item in array.elements if isinstance(item, Record)), None)
         if row is not None:
@@ -366,7 +368,9 @@ def _set_found(frame: Frame, *, true: bool) -> None:
 
 async def _run(frame: Frame, statement: syntax.Run) -> Signal:
     source, into = statement.source, statement.into
+    frame.word = "PERFORM" if statement.perform else "EXECUTE" if isinstance(source, syntax.Dynamic) else frame.word
     if statement.call:
+        frame.word = "CALL"
         await frame.host.routines.call_within(frame, source)
         return None
     found = await rows_of(frame, source, 2 if into is not None else 0)

@@ -51,7 +51,7 @@ def trigger_body(
         variables.append(Variable(name, oids.RECORD_ARRAY))
     body = Compiled(f"function {signature_text(routine)}", "plpgsql", variables, oids.TRIGGER, returns_set=False)
     body.routine = routine
-    read(body, routine.source, names, Types(environment, variables))
+    read(body, routine.source, names, Types(environment, variables), environment.settings)
     if trigger is not None and trigger.condition is not None:
         body.condition = Fragment(trigger.condition, names, 0)
     return body

@@ -10,16 +10,15 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind import BindEnvironment, bind_statement
-from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind import BindEnvironment, bind_statement, bind_value
 from shardforge.sql.bind.pathways import Coercion, can_coerce
 from shardforge.sql.bind.polymorphic import TYPES as POLYMORPHIC
-from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs
 from shardforge.sql.parse import Node, parse
 from shardforge.sql.routines.compilation import compiled
+from shardforge.sql.routines.extra_checks import Notice, extra_check
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.python import PYTHON, check
 from shardforge.sql.routines.symbols import OF_SYMBOLS
@@ -28,7 +27,7 @@ from shardforge.sql.routines.triggers import trigger_body
 from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.stored.rules import select
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import format_type, type_by_oid
+from shardforge.sql.types.registry import format_type, is_row_type, type_by_oid
 from shardforge.storedtypes import multirange_of
 
 _QUERIES: Final = ("SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
@@ -45,7 +44,7 @@ _COMPATIBLES: Final = (
 )
 
 
-def _check_polymorphic(results: Iterable[int], types: Sequence[int]) -> None:
+def check_polymorphic(results: Iterable[int], types: Sequence[int]) -> None:
     """Raises: 42P13 for a polymorphic result that no argument determines."""
     for result in results:
         family = next((f for f in (_RANGES, _COMPATIBLE_RANGES, _ELEMENTS, _COMPATIBLES) if result in f), None)
@@ -71,10 +70,10 @@ def _example(type_oid: int) -> int:
     return oids.INT4 if type_oid in POLYMORPHIC else type_oid
 
 
-def validate(routine: Routine, environment: BindEnvironment) -> None:
-    """Raise what is wrong with the body of a routine."""
+def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> None:
+    """Raise what is wrong with the body of a routine, and warn of what the settings ask for."""
     types = [p.type_oid for p in inputs(routine)]
-    _check_polymorphic([routine.result_type, *(p.type_oid for p in outputs(routine))], types)
+    check_polymorphic([routine.result_type, *(p.type_oid for p in outputs(routine))], types)
     if routine.language in ("sql", *OF_SYMBOLS):
         if not any(oid in POLYMORPHIC for oid in types):
             body = compiled(routine, types, routine.result_type, environment)
@@ -95,11 +94,14 @@ def validate(routine: Routine, environment: BindEnvironment) -> None:
                 "42P13",
                 hint="The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead.",
             )
-        check_fragments(trigger_body(routine, environment))
-        return
-    body = compiled(routine, [_example(oid) for oid in types], routine.result_type, environment)
+        body = trigger_body(routine, environment)
+    else:
+        body = compiled(routine, [_example(oid) for oid in types], routine.result_type, environment)
+        check_returns(body)
     check_fragments(body)
-    _check_returns(body, routine)
+    for name in body.shadowing:
+        finding = QueryError(f'variable "{name}" shadows a previously defined variable', "42712")
+        extra_check(environment.settings, notice, "shadowed_variables", finding)
 
 
 def check_fragments(body: Compiled) -> None:
@@ -113,12 +115,12 @@ def check_fragments(body: Compiled) -> None:
             raise
 
 
-def _check_returns(body: Compiled, routine: Routine) -> None:
+def check_returns(body: Compiled) -> None:
     """Whether each RETURN has a value where there is to be one. Raises: 42601, 42804."""
-    place = ""
-    if routine.returns_set:
+    place, is_procedure = "", body.routine is not None and body.routine.kind == "p"
+    if body.returns_set:
         place = "function returning set"
-    elif routine.kind == "p":
+    elif is_procedure:
         place = "a procedure"
     elif body.result == oids.VOID:
         place = "function returning void"
@@ -128,31 +130,39 @@ def _check_returns(body: Compiled, routine: Routine) -> None:
         if statement.value is None and not place:
             raise QueryError('missing expression at or near ";"', "42601")
         if statement.value is not None and place:
-            hint = "Use RETURN NEXT or RETURN QUERY." if routine.returns_set else ""
-            state = "42601" if routine.kind == "p" else "42804"
+            hint = "Use RETURN NEXT or RETURN QUERY." if body.returns_set else ""
+            state = "42601" if is_procedure else "42804"
             raise QueryError(f"RETURN cannot have a parameter in {place}", state, hint=hint)
 
 
 def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None:
     """The expression that PostgreSQL's planner puts in place of a call; None for a function that it would call."""
     types = [p.type_oid for p in inputs(routine)]
-    plain = not (routine.returns_set or routine.security_definer or routine.settings)
-    if routine.language != "sql" or not plain or any(oid in POLYMORPHIC for oid in types):
+    if routine.language != "sql" or any(oid in POLYMORPHIC for oid in types):
         return None
-    body = compiled(routine, types, routine.result_type, environment)
+    return only_expression(compiled(routine, types, routine.result_type, environment), environment)
+
+
+def only_expression(body: Compiled, environment: BindEnvironment) -> Expression | None:
+    """The expression that is the whole body of a plain function in SQL, over its parameters; else None."""
+    routine = body.routine
+    if routine is None or routine.returns_set or routine.security_definer or routine.settings:
+        return None
     query = parse(body.statements[0].text)[0].node.get("SelectStmt", {}) if len(body.statements) == 1 else {}
     if len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
         return None
     _declare(body, body.statements[0], environment)
     try:
-        return bind_in(Scope(Shared(environment)), query["targetList"][0]["ResTarget"]["val"], "index")
-    except QueryError:  # it has a subquery, an aggregate or a set
+        return bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
+    except QueryError:  # the call of the function tells what is wrong
         return None
 
 
 def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:
     environment.parameter_types = [variable.type for variable in body.variables]
-    environment.variables = Meaning(fragment.names, body.variables, {}, environment.catalog, preferred="column")
+    environment.variables = Meaning(
+        fragment.names, body.variables, {}, environment.catalog, preferred="column", collation=body.collation
+    )
 
 
 def _answer(node: Node, environment: BindEnvironment) -> Node | None:
@@ -180,20 +190,34 @@ def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
             continue
         _declare(body, fragment, environment)
         bound = bind_statement(answer, environment)
+        if len(environment.parameter_types) > len(body.variables):
+            raise QueryError(f"there is no parameter ${len(environment.parameter_types)}", "42P02")
         last = bound.outputs if isinstance(bound, Query) else bound.returning
     if body.result == oids.VOID:
         return
-    wanted = [field[1] for field in body.fields] or [body.result]
     if last is None:
-        raise _mismatch(body, "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
-    if body.result == oids.RECORD and not body.fields:
+        raise mismatch(body, "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
+    check_columns(body, last)
+
+
+def returns_whole_row(body: Compiled, columns: Sequence[OutputColumn]) -> bool:
+    """Whether the only column of a last statement is the function's result row, and not its first field."""
+    if len(columns) != 1 or (body.routine is not None and body.routine.kind == "p"):
+        return False
+    if body.result == oids.RECORD:
+        return columns[0].type == oids.RECORD or is_row_type(columns[0].type)
+    return bool(body.fields) and columns[0].type in (body.result, oids.RECORD)
+
+
+def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
+    """Whether the columns of the last statement of a body in SQL make its result. Raises: 42P13."""
+    if (body.result == oids.RECORD and not body.fields) or returns_whole_row(body, last):
         return
-    if body.fields and len(last) == 1 and last[0].type in (body.result, oids.RECORD):
-        return
+    wanted = [field[1] for field in body.fields] or [body.result]
     if len(last) != len(wanted):
         few = "too few" if len(last) < len(wanted) else "too many"
         detail = "Final statement must return exactly one column."
-        raise _mismatch(body, f"Final statement returns {few} columns." if body.fields else detail)
+        raise mismatch(body, f"Final statement returns {few} columns." if body.fields else detail)
     for place, (column, type_oid) in enumerate(zip(last, wanted, strict=True), 1):
         if type_oid not in POLYMORPHIC and not can_coerce(column.type, type_oid, Coercion.ASSIGNMENT):
             detail = f"Actual return type is {format_type(column.type)}."
@@ -202,10 +226,11 @@ def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
                     f"Final statement returns {format_type(column.type)} instead of {format_type(type_oid)}"
                     f" at column {place}."
                 )
-            raise _mismatch(body, detail)
+            raise mismatch(body, detail)
 
 
-def _mismatch(body: Compiled, detail: str) -> QueryError:
+def mismatch(body: Compiled, detail: str) -> QueryError:
+    """42P13, for a last statement that does not give the result."""
     return QueryError(
         f"return type mismatch in function declared to return {format_type(body.result)}", "42P13", detail=detail
     )

@@ -76,6 +76,10 @@ class Names:
             scope = scope.parent
         return None
 
+    def all_relations(self) -> dict[str, tuple[int, int]]:
+        """The transition tables, which the outermost block has."""
+        return self.relations if self.parent is None else self.parent.all_relations()
+
 
 def row_fields(catalog: CatalogSnapshot, type_oid: int) -> Fields | None:
     """The fields of a row type; None for any other type."""
@@ -129,13 +133,8 @@ class Meaning:
 
     def relation(self, name: str) -> tuple[int, Fields] | None:
         """See `bind.environment.Variables`."""
-        scope: Names | None = self._names
-        while scope is not None:
-            if name in scope.relations:
-                slot, type_oid = scope.relations[name]
-                return slot, row_fields(self._catalog, type_oid) or ()
-            scope = scope.parent
-        return None
+        found = self._names.all_relations().get(name)
+        return None if found is None else (found[0], row_fields(self._catalog, found[1]) or ())
 
     def fields(self, index: int) -> Fields | None:
         """See `bind.environment.Variables`."""

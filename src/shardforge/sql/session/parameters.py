@@ -17,6 +17,7 @@ from shardforge import copies
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
+from shardforge.sql.routines.extra_checks import checks_in
 from shardforge.sql.session import tuning
 from shardforge.sql.session.search_path import names_in
 from shardforge.sql.session.setting_values import NoSwitchError, switch, typed_value
@@ -48,6 +49,11 @@ def _text_search(value: str) -> str:
 
 
 def _any(value: str) -> str:
+    return value
+
+
+def _extra_checks(value: str) -> str:
+    checks_in(value)
     return value
 
 
@@ -256,6 +262,10 @@ _TABLE = [
     Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
     Parameter("shardforge.as_of_system_time", "", _past),
+    Parameter("plpgsql.check_asserts", "on", switch),
+    Parameter("plpgsql.extra_errors", "none", _extra_checks),
+    Parameter("plpgsql.extra_warnings", "none", _extra_checks),
+    Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
     Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
     Parameter("shardforge.skip_damaged", "off", switch),

@@ -219,6 +219,24 @@ class Settings:
             self.definer = before
             self._refresh()
 
+    @contextmanager
+    def for_call(self, clauses: tuple[tuple[str, str], ...]) -> Iterator[None]:
+        """Let a function's SET clauses hold meanwhile. What its body sets without LOCAL stays, as do other names."""
+        names = {_lowered(name) for name, _ in clauses}
+        names |= {*IDENTITY, "is_superuser"} if names & set(IDENTITY) else set()
+        for name in names:
+            self._define(name)
+        before = [(name, self._session[name], self._current[name]) for name in sorted(names) if name in self._session]
+        try:
+            for name, value in clauses:
+                self.set(name, value, local=True)
+            yield
+        finally:
+            for name, session, current in before:
+                kept = current if self._session[name] == session else self._session[name]
+                self._put(name, kept, local=True, refreshed=False)
+            self._refresh()
+
     def acting_role(self, catalog: CatalogSnapshot) -> Role:
         """The current user as a catalog knows it, without any rights once it has gone."""
         if self.definer is not None:

@@ -260,7 +260,7 @@ def _check_mode(session: Session, name: str, value: str) -> None:
 
 async def _set(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     kind, name, local = node["kind"], node.get("name", ""), node.get("is_local", False)
-    if local and not session.in_block:
+    if local and not session.in_block and not session.routines.running:
         session.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks")
     settings = session.settings
     if kind == "VAR_SET_VALUE":

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation, implementation
-from shardforge.sql.functions.routines import stored_routine
+from shardforge.sql.functions.routines import Use, stored_routine
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -25,13 +25,13 @@ Comparer: TypeAlias = Callable[[EvalContext, Any, Any], Any]
 
 @cache
 def implementation_of(
-    proc: int, arg_types: tuple[int, ...] | None = None, result_type: int | None = None, collation: str = ""
+    proc: int, arg_types: tuple[int, ...] | None = None, result_type: int | None = None
 ) -> Implementation:
     """The Python function of a pg_proc oid, for these actual types; 0A000 when there is none."""
     if proc >= FIRST_USER_OID:
         assert arg_types is not None, "a call has its types"
         assert result_type is not None, "a call has its types"
-        return stored_routine(proc, arg_types, result_type, collation)
+        return stored_routine(Use(proc, arg_types, result_type))
     row = pgdata.proc_by_oid(proc)
     assert row is not None, "the binder took the function from pg_proc"
     found = implementation(row, arg_types, result_type)
@@ -39,6 +39,17 @@ def implementation_of(
         types = ", ".join(format_type(oid) for oid in row.proargtypes)
         raise unsupported(f"function {row.proname}({types})")
     return found
+
+
+def _use(call: tree.Call) -> Use:
+    return Use(call.proc, tuple(arg.type for arg in call.args), call.type, call.collation, call.columns)
+
+
+def implementation_for(call: tree.Call) -> Implementation:
+    """The Python function for a call."""
+    if call.proc >= FIRST_USER_OID:
+        return stored_routine(_use(call))
+    return implementation_of(call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
 def comparer_of(proc: int, left: int, right: int) -> Comparer:
@@ -63,9 +74,12 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     args = expression.args
     if expression.spread:
         return _spread_call(expression, layout)
-    found = implementation_of(expression.proc, tuple(arg.type for arg in args), expression.type, expression.collation)
+    found = implementation_for(expression)
     call = found.call
     compiled = [compile_expression(arg, layout) for arg in args]
+    if expression.proc >= FIRST_USER_OID and not expression.strict:
+        use = _use(expression)
+        return lambda row, ctx: ctx.eval.session.routines.call_lazily(use, lambda place: compiled[place](row, ctx))
     if found.needs_context:
         return _with_context(call, compiled, strict=expression.strict)
     if not expression.strict:

@@ -1,0 +1,33 @@
+"""The checks that `plpgsql.extra_errors` and `plpgsql.extra_warnings` switch on.
+
+Source: PostgreSQL 15, section 43.12.2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import QueryError
+
+CHECKS: Final = ("shadowed_variables", "too_many_rows", "strict_multi_assignment")
+Notice: TypeAlias = Callable[[str, str, str], None]
+"""Takes a severity, a SQLSTATE and a message."""
+
+
+def checks_in(value: str) -> tuple[str, ...]:
+    """The checks that a value of these settings names. Raises: ValueError."""
+    names = tuple(name.strip() for name in value.lower().split(","))
+    if names in (("all",), ("none",), ("",)):
+        return CHECKS if names == ("all",) else ()
+    if not set(names) <= set(CHECKS):
+        raise ValueError(value)
+    return names
+
+
+def extra_check(settings: Any, notice: Notice, check: str, finding: QueryError) -> None:
+    """Raise what a check has found, warn of it, or let it pass, as the settings say."""
+    if check in checks_in(settings.get("plpgsql.extra_errors")):
+        raise finding
+    if check in checks_in(settings.get("plpgsql.extra_warnings")):
+        notice("WARNING", finding.sqlstate, finding.message)

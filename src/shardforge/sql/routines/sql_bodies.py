@@ -1,0 +1,108 @@
+"""Functions in SQL: their results, and those whose body is one expression.
+
+PostgreSQL puts such an expression in place of the call, so an argument is computed only where the body needs it:
+`pick(n = 0, 0, 10 / n)` does not divide by zero. Here the call stays in the plan, so that indexes over it are found,
+and the expression gets arguments that are computed at their first use.
+Source: PostgreSQL 15, src/backend/executor/functions.c; inline_function of optimizer/util/clauses.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from shardforge.chunks import frozen
+from shardforge.errors import QueryError
+from shardforge.sql.bind import BindEnvironment, tree, walk
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.functions import json_record
+from shardforge.sql.routines.assignment import record_of
+from shardforge.sql.routines.conversion import as_row, cast, converted
+from shardforge.sql.routines.fragments import Rows, Value, rows_of
+from shardforge.sql.routines.frame import Compiled, Frame
+from shardforge.sql.routines.validation import check_columns, only_expression, returns_whole_row
+from shardforge.sql.types import oids
+from shardforge.turns import each
+
+_UNKNOWN: Final = object()
+
+
+async def run_sql(frame: Frame) -> Any:
+    """Run a body: its value, or its rows when it returns a set. Raises: 42P13, 42804."""
+    body, pace = frame.body, frame.host.routines.pace
+    found = Rows((), [], 0)
+    for number, statement in enumerate(body.statements, 1):
+        frame.line = number
+        if pace.step():
+            await pace.rest()
+        last = number == len(body.statements)
+        found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
+    if body.result == oids.VOID:
+        return found.rows[0][0] if found.rows and [column.type for column in found.columns] == [oids.VOID] else None
+    if found.rows and found.columns is not body.fitting:
+        check_columns(body, found.columns)
+        body.fitting = found.columns
+    whole = returns_whole_row(body, found.columns)
+    rows = frozen(_whole_row(frame, row[0]) if whole else _result(frame, found, row) for row in each(found.rows))
+    if body.returns_set:
+        return rows
+    return rows[0] if rows else None
+
+
+def _result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
+    body = frame.body
+    if body.fields:
+        return as_row(record_of(found.columns, row), body.fields, frame.context)
+    if body.result == oids.RECORD:
+        return record_of(found.columns, row)
+    return converted(row[0], found.columns[0].type, body.result, -1, frame.context)
+
+
+def _whole_row(frame: Frame, value: Any) -> Any:
+    """A row that the last statement gives as one value. Only a named type converts its fields."""
+    body = frame.body
+    if value is None or not body.fields:
+        return value
+    if body.result == oids.RECORD or len(value) != len(body.fields):
+        json_record.check_columns(value, tuple(type_oid for _, type_oid, _ in body.fields))
+    return as_row(value, body.fields, frame.context)
+
+
+def as_expression(body: Compiled, environment: BindEnvironment) -> Value | None:
+    """A body that is one expression, ready to be evaluated over `Arguments`; None for any other."""
+    if body.language != "sql" or body.fields or body.checked or body.result in (oids.RECORD, oids.VOID):
+        return None
+    bound = only_expression(body, environment)
+    if bound is None or body.routine is None:
+        return None
+    if any(isinstance(node, tree.Param) and node.index >= len(inputs(body.routine)) for node in walk.nodes(bound)):
+        return None
+    calls = [node for node in walk.nodes(bound) if isinstance(node, tree.Call)]
+    # A function that is not volatile keeps its caller's snapshot for those that it calls; a volatile one takes its own.
+    if any(call.proc == body.routine.id or (call.proc >= FIRST_USER_OID and call.volatile != "i") for call in calls):
+        return None
+    try:
+        check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),))
+        function = compile_expression(cast(Scope(Shared(environment)), bound, body.result, -1), {})
+    except QueryError:  # the call of the function tells what is wrong
+        return None
+    return Value(function, True, body.result, {}, environment.needs.listed())
+
+
+class Arguments(Sequence[Any]):
+    """The arguments of a call, each computed when it is first asked for."""
+
+    def __init__(self, compute: Callable[[int], Any], count: int) -> None:
+        self._compute = compute
+        self._values = [_UNKNOWN] * count
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __getitem__(self, place: Any) -> Any:
+        if self._values[place] is _UNKNOWN:
+            self._values[place] = self._compute(place)
+        return self._values[place]
