@@ -12,7 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.storage import mvcc
 from shardforge.txn import resolution
-from shardforge.txn.splitting import drained
+from shardforge.txn.splitting import drained, loads_paused
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 
@@ -249,6 +249,34 @@ async def test_its_shards_are_not_reshaped_while_it_lives(node: Node) -> None:
     await at_rest(node)
     for one in held:
         await drained(store.coordinator, node.clock, one)
+
+
+@given_by(on_node)
+async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node) -> None:
+    session, other, store = session_of(node), session_of(node), store_of(node)
+    await run(session, "BEGIN")
+    await run(session, FILL)
+    shard = next(one for one in store.participants if one.streams).replica.id
+    split = asyncio.create_task(node.controller.splitting.split(shard, None))
+    for number in range(1, 20):
+        await run(other, f"INSERT INTO t VALUES (-{number}, '', {number})")
+    assert not split.done()
+    await run(session, "COMMIT")
+    assert await split in [one.replica.id for one in store.participants]
+    assert await run(other, "SELECT count(*) FROM t") == [(ROWS + 19,)]
+
+
+@given_by(on_node)
+async def test_while_loads_are_paused_only_large_transactions_wait(node: Node) -> None:
+    store = store_of(node)
+    async with loads_paused(store, node.clock, store.participants[0].replica.id, 1) as paused:
+        fill = asyncio.create_task(run(session_of(node), FILL))
+        while not store.coordinator.load_fences._waiters:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for number in range(1, 20):
+            await run(session_of(node), f"INSERT INTO t VALUES (-{number}, '', {number})")
+        assert not paused.occupied
+    await fill
 
 
 @given_by(on_node)

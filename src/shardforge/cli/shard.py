@@ -17,7 +17,7 @@ app = typer.Typer(
     callback=use_certificates,
 )
 
-SPLIT_SECONDS = 60.0
+SPLIT_SECONDS = 840.0
 MOVE_SECONDS = 960.0
 """A little longer than the leading node gives it."""
 

@@ -22,6 +22,7 @@ from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller import ROUND_SECONDS, ClusterController
 from shardforge.node.overview import ShardSight
 from shardforge.node.peering import Peering
+from shardforge.node.splitting import SPLIT_SECONDS
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
@@ -37,7 +38,7 @@ STATUS = Method("status", bytes, bytes)
 LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
-SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, 60.0)
+SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, SPLIT_SECONDS)
 MERGE = Method("shard.merge", ShardId, ShardId, 60.0)
 MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, MOVE_SECONDS)
 SCATTER = Method("shard.scatter", tuple[str, str, str], tuple[int, int])

@@ -18,13 +18,15 @@ from shardforge.shard.command import Outcome, Split
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
+from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
 
 SURVEY_PAIRS = 3_000
 """What is looked at on a thread at a time."""
 BEHIND_MAX = 1_000
 """By how many entries a follower may lag when a shard is split: it makes the child by itself only from the log."""
-_SUFFIX = 8
+DEAD_SHARE = 0.4
+"""A shard is compacted when a survey finds that so much of its files holds nothing that counts."""
 
 
 class Balance(NamedTuple):
@@ -73,7 +75,7 @@ class ShardLeaders:
         return await self._calls.to(leader, SPARE, (shard, node))
 
     async def survey(self, leader: NodeId, shard: ShardId) -> Balance:
-        """Where the bytes of a shard are, by looking at all of its versions."""
+        """Where the bytes of a shard are, by the sizes of its files."""
         return await self._calls.to(leader, SURVEY, shard)
 
     async def ready(self, leader: NodeId, shard: ShardId) -> None:
@@ -112,25 +114,41 @@ class ShardLeaders:
 
     async def _survey(self, shard: ShardId) -> Balance:
         replica = self._led(shard)
-        survey = Survey(replica.size_bytes)
+        span = replica.descriptor.span
+        start, end = mvcc.versions_of(span.start, span.end)
+        await replica.flush()
+        size = replica.size_bytes
+        survey = Survey(size)
+        weights = await self._blocking.run(partial(replica.engine.weights, start, end))
+        if weights is None:
+            await self._survey_pairs(replica, survey)
+        for key, weight in weights or ():
+            survey.add(mvcc.key_of(key), weight)
+        if weights is not None and survey.total < size * (1 - DEAD_SHARE):
+            replica.tidy([(b"", b"\xff")])
+        return Balance(survey.total, choose(survey.candidates, survey.total, span.start, span.end) or b"")
+
+    async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
+        """Show every version of a small shard to the survey."""
         span = replica.descriptor.span
         state = replica.engine.snapshot()
         try:
-            place, end = b"v" + span.start, b"v" + span.end
+            place, end = mvcc.versions_of(span.start, span.end)
             while pairs := await self._blocking.run(partial(_pairs, state, place, end)):
                 for key, value in pairs:
-                    survey.add(key[1:-_SUFFIX], len(key) + len(value))
+                    survey.add(mvcc.key_of(key), len(key) + len(value))
                 place = pairs[-1][0] + b"\x00"
                 await asyncio.sleep(0)
         finally:
             state.close()
-        return Balance(survey.total, choose(survey.candidates, survey.total, span.start, span.end) or b"")
 
     async def _ready(self, shard: ShardId) -> None:
         """A majority of the voters must have about all of the log: these make the child by themselves."""
         replica = self._led(shard)
         if replica.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
+        if self._host.lacks_space():  # until they are compacted, both halves hold all files
+            raise ConsensusError(f"the leader of shard {shard} has too little room on its disk", hint="Try again.")
         voters, match = replica.members.voters, replica.followers()
         fit = sum(match.get(NodeId(node), 0) >= replica.last_index - BEHIND_MAX for node in voters)
         if 2 * fit <= len(voters):

@@ -29,9 +29,17 @@ from shardforge.txn.store import Store
 
 ROUND_SECONDS = 2.0
 REST_SECONDS = 10.0
-"""How long a shard is left alone that was split, or that is smaller than its files."""
+"""How long a shard is left alone that was split. One that is led here rests only while it is being compacted."""
 AGAIN_SECONDS = 3.0
 """How long one is that could not be split now."""
+WATCH_SECONDS = 0.1
+"""How often a shard is looked at that is too large, and in which a large transaction is open."""
+CHANGED_SHARE = 0.1
+"""A shard that was surveyed in vain is surveyed again when its size has changed by so much."""
+BY_HAND_SECONDS = 600.0
+"""How long a split by hand waits for large transactions."""
+SPLIT_SECONDS = BY_HAND_SECONDS + splitting.LOADS_SECONDS_MAX + 60
+"""How long it takes at most."""
 BUSY_LOOKS = 3
 """So many rounds in a row a shard is asked too much before it is split."""
 NEXT_ID = meta_key("shard", "next")
@@ -65,6 +73,11 @@ class Splitting:
         self._event = event
         self._rest = rest
         self._rests: dict[ShardId, float] = {}
+        self._futile: dict[ShardId, int] = {}
+        """The sizes at which shards were surveyed in vain: one row is all that they hold, or most was removed."""
+        self._watching = False
+        """Whether a shard is to be split as soon as a large transaction in it begins to commit."""
+        self._loads_due = 0.0
 
     @property
     def shards(self) -> list[ShardId]:
@@ -79,11 +92,11 @@ class Splitting:
             if large is not None:
                 await self._try(large, self._relieve(large))
                 continue
-            busy = self._too_busy()
+            busy = self._too_busy() if self._now() >= self._loads_due else None
             if busy is not None:
                 why = f" for its load, {busy[0].load:.0f} requests a second"
                 await self._try(busy[0], self._split(*busy, why=why))
-            await self._clock.sleep(ROUND_SECONDS)
+            await self._clock.sleep(WATCH_SECONDS if self._watching else ROUND_SECONDS)
 
     async def _try(self, participant: Participant, work: Awaitable[object]) -> None:
         shard = participant.replica.id
@@ -99,21 +112,25 @@ class Splitting:
 
     def _too_large(self) -> Participant | None:
         """A shard that is to be split now. Nothing is kept of the map from before: a replica may be gone since."""
-        now = self._now()
+        now, self._watching = self._now(), False
         for participant in self._store.participants:
             replica = participant.replica
             if replica.id == META_SHARD or self._rests.get(replica.id, 0.0) > now:
                 continue
-            if participant.occupied:
-                continue  # when its large transactions have ended
-            here = self._host.find(replica.id)
-            if replica.size_bytes > self._size_max and not (here is not None and here.tidying):
+            here, size = self._host.find(replica.id), replica.size_bytes
+            if size <= self._size_max or (here is not None and here.tidying):
+                continue
+            if abs(size - self._futile.get(replica.id, 0)) < size * CHANGED_SHARE:
+                continue
+            if not (participant.occupied and splitting.has_open_stream(self._store.coordinator, participant)):
                 return participant
+            self._watching = True
         return None
 
     def _too_busy(self) -> tuple[Participant, bytes] | None:
         """A remote shard that is asked too much for a while, and where its requests halve."""
         now, found = self._now(), None
+        self._loads_due = now + ROUND_SECONDS - WATCH_SECONDS
         busy: dict[ShardId, int] = {}
         for participant in self._store.participants:
             if participant.remote is None or participant.occupied:
@@ -131,26 +148,28 @@ class Splitting:
         return found
 
     async def _relieve(self, participant: Participant) -> None:
-        leader, shard = self._leader(participant), participant.replica.id
-        balance = await self._leaders.survey(leader, shard)
-        if balance.total <= self._size_max / 2:
-            here = self._host.find(shard)
-            if here is not None:
-                here.tidy([(b"v", b"w")])  # its files hold what was removed, and little else
-        elif balance.at:
-            await self._split(participant, balance.at)
+        shard = participant.replica.id
+        async with splitting.loads_paused(self._store, self._clock, shard, AGAIN_SECONDS) as paused:
+            balance = await self._leaders.survey(self._leader(paused), shard)
+            if balance.total <= self._size_max / 2 or not balance.at:
+                self._futile[shard] = paused.replica.size_bytes
+                return
+            self._futile.pop(shard, None)
+            await self._split(paused, balance.at)
+        if paused.local:
+            self._rests.pop(shard, None)
 
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
         """Split a shard by hand, at a key or where it balances; the new shard. Raises QueryError, ConsensusError.
 
-        The boundary is sticky.
+        It waits for large transactions in the shard. The boundary is sticky.
         """
-        participant = splitting.participant_of(self._store.coordinator, shard)
-        if at is None:
-            at = (await self._leaders.survey(self._leader(participant), shard)).at
-            if not at:
-                raise QueryError(f"shard {shard} has no two keys to be split between", "22023")
-        return await self._split(participant, at, sticky=True)
+        async with splitting.loads_paused(self._store, self._clock, shard, BY_HAND_SECONDS) as participant:
+            if at is None:
+                at = (await self._leaders.survey(self._leader(participant), shard)).at
+                if not at:
+                    raise QueryError(f"shard {shard} has no two keys to be split between", "22023")
+            return await self._split(participant, at, sticky=True)
 
     def _leader(self, participant: Participant) -> NodeId:
         leader = self._host.node if participant.local else participant.replica.lead

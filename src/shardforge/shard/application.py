@@ -107,6 +107,7 @@ class Application:
         "decided",
         "divided",
         "files",
+        "has_pieces",
         "kept_from",
         "merged",
         "number",
@@ -151,6 +152,7 @@ class Application:
         """Spans of the engine to be emptied before the batch is written; to do so again changes nothing."""
         self.files: list[Ingest] = []
         """What is to be linked into the engine before the batch is written; to do so again changes nothing."""
+        self.has_pieces = False
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
         self.ahead: list[Fragment] = []
         """What the engine may write ahead."""
@@ -351,6 +353,7 @@ class Application:
         if command.term != self._named or not self._holds(((command.first, None),)):
             return Outcome.REFUSED
         self.batch.append(mvcc.put_piece(command.first, command.number, command.data))
+        self.has_pieces = True
         return Outcome.APPLIED
 
     def _ingest(self, command: Ingest) -> Outcome:

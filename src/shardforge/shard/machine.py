@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import Entry
 from shardforge.shard.application import Application, Prepared, nothing_prepared
-from shardforge.shard.command import NOTHING_APPLIED, Command, Ingest, Outcome, applied_of
+from shardforge.shard.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.description import described, is_sealed
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
@@ -151,7 +151,8 @@ class StateMachine:
         for command in commands:
             application.apply(command)
         for file in application.files:
-            await self._blocking.run(partial(_link, self.engine, file))
+            keys = [mvcc.put_piece(file.first, number, None)[0] for number in range(file.pieces)]
+            await self._blocking.run(partial(self.engine.link, keys))
 
     def _carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         """Apply the commands of the entry at `index` in one batch; what became of each."""
@@ -169,7 +170,7 @@ class StateMachine:
         else:
             outcomes = self._compute(application, index, commands)
         writes = application.finish(index)
-        if _is_large(writes):
+        if application.has_pieces or _is_large(writes):  # a piece is synced
             steps = self.engine.write_in_steps(writes)
             while await self._blocking.run(lambda: next(steps, _LAST)) is not _LAST:
                 pass
@@ -300,9 +301,3 @@ def _is_large(writes: Sequence[Write]) -> bool:
         if value is not None:
             size += len(value)
     return size > STEP_BYTES
-
-
-def _link(engine: Engine, file: Ingest) -> None:
-    """Put a file together from its pieces, and have the engine link it."""
-    pieces = [mvcc.piece(engine, file.first, number) for number in range(file.pieces)]
-    engine.ingest([piece for piece in pieces if piece is not None])  # all are here: they come in order

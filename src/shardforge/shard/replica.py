@@ -52,6 +52,7 @@ from shardforge.shard.room import lacks_room, stores_values
 from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
 from shardforge.shard.tidying import Tidying
+from shardforge.shard.weights import piece_bytes
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
@@ -360,7 +361,8 @@ class Replica(GroupMember):
         if entry.index <= self.applied:
             return  # the engine was replaced by one that has it
         if self.engine.write_rate() != math.inf:
-            await self._wait_for_engine(len(entry.data))
+            pieces = piece_bytes(decode(entry.data)) if entry.data and entry.kind is EntryKind.NORMAL else 0
+            await self._wait_for_engine(max(0, len(entry.data) - pieces))  # a load is slowed down where it is sent
         if may_ingest(entry.data):
             await self._link_files(entry.term, decode(entry.data))
         if is_split(entry.data):

@@ -81,6 +81,17 @@ def weight(command: Command) -> int:
     return _WRITE_OVERHEAD
 
 
+def piece_bytes(commands: Sequence[Command]) -> int:
+    """How many bytes of the commands are pieces of files, which pass no memtable."""
+    return sum(
+        [
+            piece_bytes(one.commands) if isinstance(one, Run) else weight(one)
+            for one in commands
+            if isinstance(one, Piece | Run)
+        ]
+    )
+
+
 def assembles(commands: Sequence[Command]) -> bool:
     """Whether applying the commands puts a large value together."""
     return any(isinstance(one, Assemble) or (isinstance(one, Run) and assembles(one.commands)) for one in commands)

@@ -167,6 +167,10 @@ class Engine(Reader, Protocol):
         """
         ...
 
+    def link(self, keys: Sequence[bytes]) -> None:
+        """As `ingest`, of the file whose pieces are the values under these keys."""
+        ...
+
     def write_rate(self) -> float:
         """How many bytes a second `write` takes now without making its caller wait: infinite nearly always.
 
@@ -196,6 +200,13 @@ class Engine(Reader, Protocol):
 
     def approximate_size(self) -> int:
         """Bytes held on disk and in memory, roughly."""
+        ...
+
+    def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
+        """A few hundred keys of a span in order, each with about the bytes that files hold from it to the next; blocks.
+
+        What was removed does not count. None: the files hold so little that the pairs are to be read instead.
+        """
         ...
 
     def share_before(self, key: bytes) -> float:

@@ -15,7 +15,7 @@ engine that has a stub has its pieces.
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import google_crc32c
@@ -29,8 +29,9 @@ STUBS: Final = b"\xff\x00"
 STUBS_END: Final = _PIECES
 AHEAD: Final = b"\xff\x02"
 AHEAD_END: Final = b"\xff\x03"
-_MAGIC: Final = bytes.fromhex("ffff6f3d9e5b4a7782d1a3c05be4f916")
-"""No row begins so: its first two bytes are the number of its layout."""
+MARK: Final = bytes.fromhex("ffff6f3d9e5b4a7782d1a3c0")
+"""Every stub begins so, also those of `piece_files`. No row does: its first two bytes are the number of its layout."""
+_MAGIC: Final = MARK + bytes.fromhex("5be4f916")
 _STUB: Final = struct.Struct(">16sIII")
 STUB_BYTES: Final = _STUB.size
 """Most values are told from a stub by their length alone."""
@@ -57,20 +58,25 @@ class Stub(NamedTuple):
 
 
 def stub_of(value: bytes) -> Stub | None:
-    """The stub, if a value is one."""
+    """The stub, if a value is that of a large value."""
     if len(value) != _STUB.size or not value.startswith(_MAGIC):
         return None
     return Stub(*_STUB.unpack(value)[1:])
 
 
 def is_stub(value: bytes | None) -> bool:
-    """Whether a value stands for a large one."""
-    return value is not None and stub_of(value) is not None
+    """Whether a value stands for a large one, or for a piece of a file."""
+    return value is not None and len(value) == STUB_BYTES and value.startswith(MARK)
 
 
 def owner(key: bytes) -> bytes:
     """The key whose value a stub or a piece belongs to; any other key itself."""
     return key[len(STUBS) :] if key.startswith((STUBS, _PIECES, AHEAD)) else key
+
+
+def key_of_piece(key: bytes) -> bytes:
+    """The key of the value that has a piece under this key."""
+    return key[len(_PIECES) : -_NAME.size]
 
 
 def pieces_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
@@ -106,12 +112,15 @@ def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
     return copies.joined(pieces)
 
 
-def resolved(cursor: Any, pairs: list[Pair]) -> list[Pair]:
-    """Pairs of the state that a cursor shows, with whole values."""
+def resolved(cursor: Any, pairs: list[Pair], read_piece: Callable[[bytes], bytes]) -> list[Pair]:
+    """Pairs of the state that a cursor shows, with whole values. `read_piece` takes the stubs of `piece_files`."""
     found: list[Pair] = []
     for key, value in pairs:
         stub = stub_of(value)
-        found.append((key, value if stub is None else assembled(cursor, key, stub)))
+        if stub is not None:
+            found.append((key, assembled(cursor, key, stub)))
+        else:
+            found.append((key, read_piece(value) if is_stub(value) else value))
     return found
 
 

@@ -213,6 +213,10 @@ class MemoryEngine:
             self._unflushed.pop()
             _apply(self._flushed, pairs)
 
+    def link(self, keys: Sequence[bytes]) -> None:
+        """Add the pairs of the sorted file whose pieces are under these keys."""
+        self.ingest([piece for piece in self.get_many(keys) if piece is not None])
+
     def write_rate(self) -> float:
         """Memory never makes a writer wait."""
         self._check_writable()
@@ -310,6 +314,10 @@ class MemoryEngine:
                 return 0
             average = sum(len(key) + len(value) for key, value in sample) / len(sample)
             return int(average * len(self.pairs))
+
+    def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
+        """There are no files."""
+        return None
 
     def share_before(self, key: bytes) -> float:
         """By the number of keys."""

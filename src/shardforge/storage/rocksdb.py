@@ -46,26 +46,26 @@ from shardforge.storage.large_values import (
     MissingPieceError,
     Stub,
     is_stub,
-    owner,
     pieces_of,
     pieces_span,
     resolved,
     stub_in_steps,
 )
+from shardforge.storage.piece_files import PIECES, PIECES_END, PieceFiles, PieceReader
 from shardforge.storage.rocksdb_checks import FileChecks
 from shardforge.storage.rocksdb_errors import failure
 from shardforge.storage.rocksdb_memory import ROOMY, SharedMemory
 from shardforge.storage.rocksdb_options import PROPERTIES, options_of, rate_at, until
+from shardforge.storage.rocksdb_sizes import FileSizes
 from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
 from shardforge.storage.rocksdb_sparse import SparseScans
-from shardforge.storage.sorted_files import link_table
+from shardforge.storage.sorted_files import link_file, link_table
 from shardforge.storage.space import file_size, measure
 from shardforge.turns import DeclinedError, unbroken
 
 _REMOVED_MAX: Final = 16
 """A kept iterator walks over so many removed keys: more cost as much as another iterator."""
 
-_SKIPPED_MAX: Final = 10_000
 _FLUSH_OVERHEAD: Final = 32 << 10
 """Bytes that a flush writes besides the pairs."""
 _STALLED: Final = "Write stall"
@@ -92,6 +92,7 @@ class RocksEngine:
         "_flushed",
         "_get",
         "_large",
+        "_pieces",
         "_retired",
         "_shared",
         "_trying",
@@ -146,6 +147,7 @@ class RocksEngine:
         self._errors = 0
         """How many failures in the background are known to be over."""
         self._large = LargeValues((), (), whole=False)
+        self._pieces = PieceFiles(path)
         shared.add(self)
         try:
             self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END), self.scan_stubs(AHEAD, AHEAD_END))
@@ -228,10 +230,10 @@ class RocksEngine:
                 raise EngineClosedError from error
             raise self._failure(error, "read data", database) from error
 
-    def whole(self, cursor: Any, pairs: list[Pair], database: Any, *, breathes: bool) -> list[Pair]:
+    def whole(self, cursor: Any, pairs: list[Pair], database: Any, files: PieceReader, *, breathes: bool) -> list[Pair]:
         """Pairs of the state that a cursor shows, with large values in place of their stubs."""
         try:
-            return resolved(cursor, pairs) if breathes else unbroken(resolved, cursor, pairs)
+            return resolved(cursor, pairs, files.read) if breathes else unbroken(resolved, cursor, pairs, files.read)
         except MissingPieceError as missing:
             found = DamageError(f"data is damaged: {missing}")
             if database is self._database:
@@ -251,11 +253,17 @@ class RocksEngine:
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """The pairs of the span in key order, or against it; the state at this call."""
-        return (self.snapshot(breathes=False).scan if self._large else self.scan_stubs)(start, end, reverse=reverse)
+        scan = self.snapshot(breathes=False).scan if self._may_have_stubs(start, end) else self.scan_stubs
+        return scan(start, end, reverse=reverse)
+
+    def _may_have_stubs(self, start: bytes, end: bytes) -> bool:
+        return bool(self._large) or (start < PIECES_END and end > PIECES)
 
     def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """As `scan`, but others have their turns while a large value is read."""
-        return (self.snapshot().scan if self._large else self.scan_stubs)(start, end, reverse=reverse)
+        return (self.snapshot().scan if self._may_have_stubs(start, end) else self.scan_stubs)(
+            start, end, reverse=reverse
+        )
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """As `scan`, but with the stubs of large values."""
@@ -283,7 +291,7 @@ class RocksEngine:
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
         """The pairs of the span in key order, so many at a time; the state at this call."""
-        if self._large:
+        if self._may_have_stubs(start, end):
             return iter(partial(some, self.snapshot(breathes=False).scan(start, end), size), [])
         database = self._database
         try:
@@ -301,9 +309,7 @@ class RocksEngine:
             raise
         except Exception as error:
             raise self._failure(error, "read data") from error
-        if self._large:
-            return [self.get(key) if is_stub(value) else value for key, value in zip(keys, values, strict=True)]
-        return values
+        return [self.get(key) if is_stub(value) else value for key, value in zip(keys, values, strict=True)]
 
     def write(self, batch: Sequence[Write]) -> None:
         """Apply all of `batch`, in order, at once."""
@@ -317,6 +323,21 @@ class RocksEngine:
 
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
         """As `write`, with a step for each piece of a large value, and one before the last."""
+        if not any(key.startswith(PIECES) for key, _ in batch):
+            return self._steps(batch)
+        return self._steps_with_pieces(batch)
+
+    def _steps_with_pieces(self, batch: Sequence[Write]) -> Iterator[None]:
+        pieces = self._pieces
+        try:
+            kept = [(key, pieces.kept(key, data) if data and key.startswith(PIECES) else data) for key, data in batch]
+            yield from self._steps(kept)
+        except OSError as error:
+            raise self._failure(error, "write data") from error
+        finally:
+            pieces.written()
+
+    def _steps(self, batch: Sequence[Write]) -> Iterator[None]:
         stubs: dict[int, Stub] = {}
         size = 0
         for place, (key, value) in enumerate(batch):
@@ -396,6 +417,17 @@ class RocksEngine:
             raise self._failure(error, "link a file") from error
         self._cursors = []
 
+    def link(self, keys: Sequence[bytes]) -> None:
+        """See `Engine`."""
+        try:
+            file = self._pieces.whole_file([self._get(key) for key in keys])
+            linked = file is not None and not self._retired and link_file(self._database, self.path, file)
+        except Exception as error:
+            raise self._failure(error, "link a file") from error
+        self._cursors = []
+        if not linked:
+            self.ingest([piece for piece in self.get_many(keys) if piece is not None])
+
     def write_rate(self) -> float:
         """Bytes a second that RocksDB takes now without making the writer, and with it the interpreter, wait.
 
@@ -440,17 +472,20 @@ class RocksEngine:
 
     def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
         """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
-        return RocksSnapshot(self.iterator(), self, self._database, breathes=breathes)
+        pieces = self._pieces.reader  # before the state: no file of that is removed from now on
+        return RocksSnapshot(self.iterator(), self, self._database, pieces, breathes=breathes)
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""
         if not self.can_flush():
             raise no_space()
-        cleared, database = self._cleared, self._database
+        cleared, database, pieces = self._cleared, self._database, self._pieces
+        unused = pieces.unused(partial(self.scan_stubs, PIECES, PIECES_END))
         try:
             database.flush(wait=True)
             if FULL_SYNC is not None:  # RocksDB's own syncs may end in the drive's cache
                 OsFiles().sync_folder(self.path)
+            pieces.remove(unused)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error
         self._flushed = max(self._flushed, cleared)
@@ -459,8 +494,11 @@ class RocksEngine:
     def checkpoint(self, path: Path) -> None:
         """A copy of the present state in hard links; flushes first, since there is no log."""
         self.flush()
+        state = self.snapshot()  # it keeps the files of pieces
         try:
             rocksdict.Checkpoint(self._database).create_checkpoint(str(path))
+            self._pieces.link_into(path)
+            state.close()
         except Exception as error:
             raise self._failure(error, f"make a checkpoint in {path}") from error
 
@@ -486,16 +524,21 @@ class RocksEngine:
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """See `Engine`."""
-        spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._database.live_files()})
-        return [span for span in spans if self._first_key(*span) is None]
+        return self._sizes().dead_spans()
 
-    def _first_key(self, start: bytes, end: bytes) -> bytes | None:
-        """The first key of a span. None also where very many removed keys come before it, which take long to pass."""
-        options = until(end)
-        options.set_max_skippable_internal_keys(_SKIPPED_MAX)
-        cursor = self.iterator(options)
-        cursor.seek(start)
-        return cursor.key() if cursor.valid() else None
+    def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
+        """See `Engine`."""
+        return self._sizes().weights(start, end)
+
+    def share_before(self, key: bytes) -> float:
+        """See `Engine`."""
+        return self._sizes().share_before(key)
+
+    def _sizes(self) -> FileSizes:
+        try:
+            return FileSizes(self.path, self._database.live_files(), self.iterator)
+        except Exception as error:
+            raise self._failure(error, "read figures") from error
 
     def keep_files(self) -> None:
         """Compact no more: RocksDB takes no writes after it met damage in a compaction."""
@@ -518,6 +561,7 @@ class RocksEngine:
         self._database, other._database = other._database, self._database
         self._get, other._get = other._get, self._get
         self._large, other._large = other._large, self._large
+        self._pieces, other._pieces = other._pieces, self._pieces
         self.damage, other.damage = other.damage, self.damage
         self._cleared, self._flushed, self._errors = other._cleared, other._flushed, other._errors
         self._cursors, other._cursors = [], []
@@ -532,14 +576,6 @@ class RocksEngine:
     def approximate_size(self) -> int:
         """Bytes of SST files and memtables."""
         return self._figure(PROPERTIES["sst_bytes"]) + self._figure(PROPERTIES["memtable_bytes"])
-
-    def share_before(self, key: bytes) -> float:
-        """By the sizes of files; one that has larger keys as well counts for a half."""
-        before = total = 0
-        for file in self._database.live_files():
-            total += 2 * file["size"]
-            before += file["size"] * ((owner(file["start_key"]) < key) + (owner(file["end_key"]) < key))
-        return before / (total or 1)
 
     def statistics(self) -> dict[str, int]:
         """RocksDB's properties, for metrics."""

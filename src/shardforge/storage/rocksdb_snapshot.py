@@ -7,7 +7,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.large_values import stub_of
+from shardforge.storage.large_values import is_stub
+from shardforge.storage.piece_files import PieceReader
 from shardforge.storage.rocksdb_options import until
 
 if TYPE_CHECKING:
@@ -99,14 +100,15 @@ class RocksSnapshot:
     several threads at once; several scans may be under way. Short-lived: it pins memtables and files.
     """
 
-    __slots__ = ("_breathes", "_cursor", "_database", "_engine")
+    __slots__ = ("_breathes", "_cursor", "_database", "_engine", "_pieces")
 
-    def __init__(self, cursor: Any, engine: RocksEngine, database: Any, *, breathes: bool) -> None:
+    def __init__(self, cursor: Any, engine: RocksEngine, database: Any, pieces: PieceReader, *, breathes: bool) -> None:
         """`breathes`: others have their turns while a large value is read."""
         self._cursor = cursor
         self._engine = engine
         self._database = database
         """The one that the cursor reads: the engine may have another by now."""
+        self._pieces: PieceReader | None = pieces
         self._breathes = breathes
 
     def get(self, key: bytes) -> bytes | None:
@@ -119,11 +121,12 @@ class RocksSnapshot:
         cursor = self._cursor
         cursor.seek(start)
         found = self._engine.pair_below(cursor, end, self._database)
-        return found if found is None or stub_of(found[1]) is None else self._whole([found])[0]
+        return found if found is None or not is_stub(found[1]) else self._whole([found])[0]
 
     def _whole(self, pairs: list[Pair]) -> list[Pair]:
         """The pairs with large values in place of their stubs."""
-        return self._engine.whole(self._cursor, pairs, self._database, breathes=self._breathes)
+        assert self._pieces is not None, "it is open"
+        return self._engine.whole(self._cursor, pairs, self._database, self._pieces, breathes=self._breathes)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """The pairs of the span in key order, or against it."""
@@ -134,7 +137,7 @@ class RocksSnapshot:
             chunk, more = take(start, end, size)
             if not chunk:
                 return
-            yield from self._whole(chunk) if stub_of(chunk[-1][1]) is not None else chunk
+            yield from self._whole(chunk) if is_stub(chunk[-1][1]) else chunk
             if reverse:
                 end = chunk[-1][0]
             else:
@@ -149,7 +152,7 @@ class RocksSnapshot:
         while pair := self._engine.pair_below(cursor, end, self._database):
             chunk.append(pair)
             left -= len(pair[1])
-            if len(chunk) == size or left < 0 or stub_of(pair[1]) is not None:  # the next chunk seeks its first pair
+            if len(chunk) == size or left < 0 or is_stub(pair[1]):  # the next chunk seeks its first pair
                 return chunk, True
             cursor.next()
         return chunk, False
@@ -168,7 +171,7 @@ class RocksSnapshot:
             value = cursor.value()
             chunk.append((key, value))
             left -= len(value)
-            if len(chunk) == size or left < 0 or stub_of(value) is not None:
+            if len(chunk) == size or left < 0 or is_stub(value):
                 return chunk, True
             cursor.prev()
         self._engine.check(cursor, self._database)
@@ -176,4 +179,4 @@ class RocksSnapshot:
 
     def close(self) -> None:
         """Let RocksDB drop the state."""
-        self._cursor = None
+        self._cursor = self._pieces = None

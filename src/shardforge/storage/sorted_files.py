@@ -80,6 +80,7 @@ class TableWriter:
 def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes]) -> None:
     """Put the pieces of a sorted file together in the database's folder, and have it link the file."""
     path = folder / _LINKED
+    path.unlink(missing_ok=True)  # a crash may have left a second name of a linked file
     try:
         _write_table(path, pieces)
         with path.open("rb") as file:
@@ -87,6 +88,21 @@ def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes])
         rocksdb_waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)
+
+
+def link_file(database: rocksdict.Rdict, folder: Path, file: Path) -> bool:
+    """Have the database link a synced file under a second name; False: it has plain pairs, and has to be converted."""
+    with file.open("rb") as opened:
+        if opened.read(len(_PLAIN)) == _PLAIN:
+            return False
+    path = folder / _LINKED
+    path.unlink(missing_ok=True)
+    path.hardlink_to(file)
+    try:
+        rocksdb_waits.link(database, path)
+    finally:
+        path.unlink(missing_ok=True)
+    return True
 
 
 def _write_table(path: Path, pieces: Iterable[bytes]) -> None:

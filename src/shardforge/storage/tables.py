@@ -28,7 +28,8 @@ _SPREAD: Final = 0x6B90_83D9
 """How the kind of a block counts in its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
 """What stands behind a block: its kind, which says how it is compressed, and the checksum."""
-CODECS: Final = {4: "lz4_raw", 7: "zstd"}
+_SNAPPY: Final = 1
+CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
 """Of 16 KB: fewer are hardly quicker to read than pair by pair."""
 _BYTES_AT_ONCE: Final = 4 << 20
@@ -78,10 +79,7 @@ class Table:
 
     def pairs(self, start: bytes, end: bytes) -> Iterator[Pairs]:
         """The entries with start <= key < end. Raises: UnusualError."""
-        kept = self.properties()
-        if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
-            raise UnusualError
-        lasts, places = self._indexed_blocks(kept.get(_INDEX_KIND), start, end)
+        lasts, places = self._indexed_blocks(start, end)
         at, behind = bisect_left(lasts, start), bisect_left(lasts, end) + 1
         while at < min(behind, len(places)):
             some = places[at : min(behind, at + _BLOCKS_AT_ONCE)]
@@ -94,8 +92,18 @@ class Table:
             if first < last:
                 yield found.part(first, last)
 
-    def _indexed_blocks(self, kind: bytes | None, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
+    def block_sizes(self, start: bytes, end: bytes) -> list[tuple[bytes, int]]:
+        """Of each block that may have keys of a span: a key that none of its keys exceeds, and its stored bytes."""
+        lasts, places = self._indexed_blocks(start, end)
+        wanted = slice(bisect_left(lasts, start), bisect_left(lasts, end) + 1)
+        return [(last, place.size) for last, place in zip(lasts[wanted], places[wanted], strict=True)]
+
+    def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
         """As `_indexed`, of at least the blocks that may have keys of a span. Raises: UnusualError."""
+        kept = self.properties()
+        if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
+            raise UnusualError
+        kind = kept.get(_INDEX_KIND)
         lasts, places = _indexed(self._block(self._index))
         if kind == _ONE_LEVEL:
             return lasts, places
@@ -123,8 +131,8 @@ class Table:
             return self._file[start:end]
         if kind not in CODECS:
             raise UnusualError
-        size, start = _number(self._file, start)
-        packed = memoryview(self._file)[start:end]
+        size, behind = _number(self._file, start)
+        packed = memoryview(self._file)[start if kind == _SNAPPY else behind : end]  # Snappy's format has the size too
         data: bytes = pa.Codec(CODECS[kind]).decompress(packed, size, asbytes=True)
         return data
 

@@ -152,7 +152,11 @@ class Coordinator:
         """Transactions whose commit is under way here: their intents are nobody else's business."""
         self.streaming: set[TxnId] = set()
         """Those with intents that do not commit yet (`streamed`)."""
+        self.committing_large: set[TxnId] = set()
+        """Those of `committing` whose commit takes a while."""
         self.fences = Fences()
+        self.load_fences = Fences()
+        """They stop only loads, and transactions that are about to write intents before their commit."""
         self.active = 0
         self.answered = oracle.last
         """No client was told of a commit above it."""
@@ -282,6 +286,8 @@ class Coordinator:
                 raise
         self.committing.add(transaction.id)
         process = CommitProcess(self, transaction)
+        if process.large:
+            self.committing_large.add(transaction.id)
         await (paced(process.run()) if process.large else process.run())
 
     def alive(self, txn: TxnId) -> bool:
@@ -340,6 +346,7 @@ class Coordinator:
             for participant in transaction.streamed.terms:
                 participant.streams.discard(transaction.id)
         self.committing.discard(transaction.id)
+        self.committing_large.discard(transaction.id)
         if transaction.snapshot:
             self.snapshots.unpin(transaction.snapshot)
             transaction.snapshot = Timestamp(0)

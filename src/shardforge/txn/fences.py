@@ -1,7 +1,8 @@
 """Where no commit begins for a moment: around a span whose shard is about to be split.
 
 A commit that would write within a fence waits before it has set a pending commit or told anybody, so nothing of it is
-under way; its transaction keeps its locks. Fences stand for milliseconds, and go in any case.
+under way; its transaction keeps its locks. Fences for commits stand for milliseconds, those for loads
+as long as one load takes, and all go in any case.
 """
 
 from __future__ import annotations

@@ -107,6 +107,8 @@ async def _unfenced(coordinator: Coordinator, spans: Sequence[Span]) -> list[Par
             await begun(absent)
         elif any(start in fence for fence in coordinator.fences.up for start in starts):
             await coordinator.fences.passed(starts)
+        elif any(start in fence for fence in coordinator.load_fences.up for start in starts):
+            await coordinator.load_fences.passed(starts)
         else:
             return shards
 

@@ -81,4 +81,7 @@ async def stage(coordinator: Coordinator, transaction: Transaction, streamed: St
 
 async def link(participant: Participant, txn: TxnId, timestamp: Timestamp, files: Sequence[bytes]) -> bool:
     """Let the shard have the rows of a committed transaction's files. False: the shard's next leader finds them."""
-    return await participant.ordered(Link(txn, timestamp, files)) is Outcome.APPLIED
+    for first in files:  # one entry each: others' commits pass between them
+        if await participant.ordered(Link(txn, timestamp, (first,))) is not Outcome.APPLIED:
+            return False
+    return True

@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeVar
 from shardforge.ports import Blocking
 from shardforge.shard.command import Outcome, Piece
 from shardforge.storage.files import failure
+from shardforge.storage.rocksdb_options import rate_at
 from shardforge.txn.participant import Participant
 
 T = TypeVar("T")
@@ -61,6 +62,9 @@ async def send(participant: Participant, blocking: Blocking, path: str, name: by
         under_way.add(participant.ordered(Piece(term, name, number, data)))
         number += 1
         await at_most(PIECES_UNDER_WAY - 1)
+        if participant.local and participant.term:  # only the load waits for compactions, not the shard's other writers
+            rate = rate_at(participant.replica.engine.statistics().get("level0_files", 0))
+            await asyncio.sleep(len(data) / rate)
     await at_most(0)
     return number
 

@@ -3,7 +3,8 @@
 What the leading node knows of a shard in memory is bound to the keys. Row locks are one table for all shards, and stay.
 Commits under way, with their pending commits, parts and records half written, are the one thing that would have to be
 torn in two: so none is under way when the shard is cut. New ones wait at a fence, those that began before are waited
-for. The fence goes when the new map is in force.
+for. The fence goes when the new map is in force. Loads and large transactions take long, so they are waited for before,
+behind a fence that stops only their kind (`loads_paused`).
 
 Of a remote shard the answer may be lost, and the message late. Then the cut is asked for until it is done: as long
 as one may yet be carried out, the fence stands.
@@ -15,7 +16,8 @@ set in the shard, and no command of a commit is on its way to it. What would bre
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import NoReturn
 
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
@@ -33,6 +35,11 @@ So writes hardly wait where commits are small, and where one large commit follow
 """
 POLL_SECONDS = 0.001
 RETRY_SECONDS = 0.1
+LOADS_POLL_SECONDS = 0.01
+LOADS_SECONDS_MAX = 120.0
+"""How long new loads are held back for those under way."""
+GAP_SECONDS = 2.0
+"""How long a moment is looked for in which no large commit is under way in any shard."""
 BEGIN_SECONDS = 2.0
 """How long commits wait for the serving term to begin in a new remote shard; later they are refused, with 57P03."""
 
@@ -48,6 +55,57 @@ def participant_of(coordinator: Coordinator, shard: ShardId) -> Participant:
                 raise QueryError("the meta shard is never split", "0A000")
             return participant
     raise QueryError(f"there is no shard {shard}", "42704")
+
+
+def has_open_stream(coordinator: Coordinator, participant: Participant) -> bool:
+    """Whether a large transaction has intents in the shard and is not committing: only its client can end it."""
+    return not participant.streams <= coordinator.committing
+
+
+@asynccontextmanager
+async def loads_paused(store: Store, clock: Clock, shard: ShardId, seconds: float) -> AsyncIterator[Participant]:
+    """Wait until no load and no large transaction is under way in a shard, and let none begin while this lasts.
+
+    Other commits go on, so the wait may be long. Nobody is held back for a transaction that is still open.
+    Raises: ConsensusError 57P03 when one is open after so many seconds; as `participant_of`.
+    """
+    coordinator, until = store.coordinator, clock.monotonic_ns() + int(seconds * 1e9)
+    while store.stands:
+        participant = participant_of(coordinator, shard)
+        if not has_open_stream(coordinator, participant):
+            with coordinator.load_fences.around(participant.descriptor.span):
+                if await _loads_ended(coordinator, clock, participant):
+                    yield participant
+                    return
+        if clock.monotonic_ns() > until:
+            raise _occupied(participant)
+        await clock.sleep(RETRY_SECONDS)
+    _refuse("another node serves by now")
+
+
+async def _loads_ended(coordinator: Coordinator, clock: Clock, participant: Participant) -> bool:
+    """Wait for the large work that ends by itself. False: a transaction has come in that is open, or it takes too long.
+
+    Large commits of other shards are waited for too, as `drained` would do so while all writers stand still.
+    """
+    began, large = clock.monotonic_ns(), set(coordinator.committing_large)
+    while not participant.closed and not has_open_stream(coordinator, participant):
+        waited = (clock.monotonic_ns() - began) / 1e9
+        loading = any(not commit.keys for commit in participant.pending.commits.values())  # see `ingest`
+        others = coordinator.committing_large if waited < GAP_SECONDS else large & coordinator.committing_large
+        if not (participant.occupied or loading or others):
+            return True
+        if waited > LOADS_SECONDS_MAX:
+            break
+        await clock.sleep(LOADS_POLL_SECONDS)
+    return False
+
+
+def _occupied(participant: Participant) -> ConsensusError:
+    return ConsensusError(
+        f"shard {participant.replica.id} holds what a large transaction has written",
+        hint="Try again when it has ended.",
+    )
 
 
 async def split(store: Store, clock: Clock, shard: ShardId, at: bytes, child: ShardId, cut: Cut) -> None:
@@ -109,10 +167,7 @@ async def drained(coordinator: Coordinator, clock: Clock, participant: Participa
     Raises: ConsensusError when that takes long, or a large transaction has intents in the shard.
     """
     if participant.occupied:
-        raise ConsensusError(
-            f"shard {participant.replica.id} holds what a large transaction has written",
-            hint="Try again when it has ended.",
-        )
+        raise _occupied(participant)
     before = set(coordinator.committing)
     until = clock.monotonic_ns() + int(participant.drain_seconds * 1e9)
     while participant.pending.commits or not before.isdisjoint(coordinator.committing):

@@ -72,8 +72,8 @@ class Streamed:
 
     async def add(self, coordinator: Coordinator, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
         """Make the writes intents. Raises: 57P03; where that is refused, 53100 or 40001."""
-        if coordinator.fences.up:
-            await coordinator.fences.passed(keys_of(writes))
+        if coordinator.fences.up or coordinator.load_fences.up:
+            await _unfenced(coordinator, keys_of(writes))
         shards = by_shard(coordinator, writes)
         self._enter(shards, transaction)
         for participant, found in shards.items():
@@ -97,8 +97,7 @@ class Streamed:
 
     async def load(self, coordinator: Coordinator, transaction: Transaction, keys: Sequence[bytes]) -> None:
         """Take the keys of rows that `source` has. Raises as `add`."""
-        if coordinator.fences.up:
-            await coordinator.fences.passed(keys)
+        await _unfenced(coordinator, keys)
         router = coordinator.router
         if router.shard_of(min(keys)) is router.shard_of(max(keys)):
             shards = {router.shard_of(keys[0]): keys}
@@ -160,6 +159,12 @@ class Streamed:
             commit = participant.pending.commits.get(txn)
             if commit is not None:  # found again by a leader since
                 await resolved(participant, txn, Timestamp(0), commit.intents)
+
+
+async def _unfenced(coordinator: Coordinator, keys: Sequence[bytes]) -> None:
+    """Return when no shard of these keys is about to be split."""
+    await coordinator.load_fences.passed(keys)
+    await coordinator.fences.passed(keys)
 
 
 def keys_of(writes: Sequence[KeyValue]) -> list[bytes]:

@@ -1,0 +1,177 @@
+"""The pieces of sorted files that are not linked yet, kept beside RocksDB's files and not in them.
+
+    f <name> <number>     in RocksDB: a stub, which says where the piece is
+    000007.pieces         the pieces of one sorted file, one after the other
+
+To readers the pieces are ordinary values. But they fill no memtable, no compaction rewrites them, and once they are
+complete their file is the sorted file itself, which is linked without a copy.
+Invariant: a piece is durable before its stub is written. A file is removed only when neither the flushed state nor a
+snapshot has a stub of it.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import weakref
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from threading import Lock
+from typing import Final, NamedTuple
+
+from google_crc32c import value as crc32c
+
+from shardforge.storage.engine import Pair
+from shardforge.storage.files import OsFiles
+from shardforge.storage.large_values import MARK, MissingPieceError, is_stub, stub_of
+
+PIECES: Final = b"f"
+PIECES_END: Final = b"g"
+"""The engine's span of pieces; see `mvcc`."""
+SIZE_MIN: Final = 64 << 10
+"""A file whose first piece is smaller stays in RocksDB."""
+_SUFFIX: Final = ".pieces"
+_NUMBER_BYTES: Final = 4
+_OFFSET_MAX: Final = 1 << 30
+"""No offset may read as the end of a large value's mark."""
+_STUB: Final = struct.Struct(f">{len(MARK)}sIIII")
+
+
+class Place(NamedTuple):
+    """Where a piece is."""
+
+    offset: int
+    size: int
+    file: int
+    checksum: int
+
+
+def place_of(value: bytes | None) -> Place | None:
+    """The place that a value names, if it is the stub of a piece."""
+    if value is None or not is_stub(value) or stub_of(value) is not None:
+        return None
+    return Place(*_STUB.unpack(value)[1:])
+
+
+def _path(folder: Path, file: int) -> Path:
+    return folder / f"{file:06d}{_SUFFIX}"
+
+
+class PieceReader:
+    """Reads pieces. While it is referenced, every file stays that had a stub when it was handed out."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self.later: PieceReader | None = None
+        """Kept alive with this one: whoever has this reader may also need files that are given up later."""
+
+    def read(self, stub: bytes) -> bytes:
+        """The piece that a stub stands for. Raises MissingPieceError, OSError."""
+        place = place_of(stub)
+        assert place is not None, "it is the stub of a piece"
+        path = _path(self._folder, place.file)
+        try:
+            data = OsFiles().read(path, place.offset, place.size)
+        except FileNotFoundError as error:
+            raise MissingPieceError(f"{path} is missing") from error
+        if crc32c(data) != place.checksum:
+            raise MissingPieceError(f"wrong checksum in {path} at offset {place.offset}")
+        return data
+
+
+class PieceFiles:
+    """The files of pieces in one engine's folder. One thread at a time writes; any may flush."""
+
+    def __init__(self, folder: Path) -> None:
+        self.reader = PieceReader(folder)
+        self._folder = folder
+        self._files = OsFiles()
+        self._lock = Lock()
+        self._known = {int(path.stem) for path in folder.glob(f"*{_SUFFIX}")}
+        self._last = max(self._known, default=0)
+        self._writing: set[int] = set()
+        """The files with a piece whose stub is not written yet."""
+        self._next: dict[bytes, tuple[int, int]] = {}
+        """By the key that a file's next piece will have: the file, and its size."""
+        self._given_up: list[tuple[weakref.ref[PieceReader], set[int]]] = []
+
+    def kept(self, key: bytes, data: bytes) -> bytes:
+        """Store a piece durably; returns the value for RocksDB. Call `written` afterwards. Raises OSError."""
+        with self._lock:
+            file, offset = self._next.pop(key, (0, 0))
+            if not file and len(data) < SIZE_MIN:
+                return data
+            if not file:
+                file = self._last = self._last + 1
+                self._known.add(file)
+            self._writing.add(file)
+        files = self._files
+        descriptor = files.open(_path(self._folder, file), create=not offset)
+        try:
+            files.write(descriptor, data, offset)
+            files.sync(descriptor)
+        finally:
+            files.close(descriptor)
+        if not offset:
+            files.sync_folder(self._folder)
+        name, number, end = key[:-_NUMBER_BYTES], int.from_bytes(key[-_NUMBER_BYTES:]), offset + len(data)
+        if end < _OFFSET_MAX and (number + 1).bit_length() <= 8 * _NUMBER_BYTES:
+            with self._lock:
+                self._next[name + (number + 1).to_bytes(_NUMBER_BYTES)] = file, end
+        return _STUB.pack(MARK, offset, len(data), file, crc32c(data))
+
+    def written(self) -> None:
+        """The stubs of the pieces that were `kept` are in RocksDB now, or never will be."""
+        with self._lock:
+            self._writing.clear()
+
+    def whole_file(self, values: Sequence[bytes | None]) -> Path | None:
+        """The file that consists of exactly these pieces, if one does. Nothing is added to it any more."""
+        places, end = [place_of(value) for value in values], 0
+        first = places[0]
+        for place in places:
+            if first is None or place is None or (place.file, place.offset) != (first.file, end):
+                return None
+            end += place.size
+        if first is None:
+            return None
+        self._close({first.file})
+        path = _path(self._folder, first.file)
+        return path if path.exists() and path.stat().st_size == end else None
+
+    def _close(self, files: set[int]) -> None:
+        self._next = {key: found for key, found in list(self._next.items()) if found[0] not in files}
+
+    def unused(self, stubs: Callable[[], Iterable[Pair]]) -> set[int]:
+        """The files without a stub among the engine's present pieces. Call `remove` after the next flush."""
+        with self._lock:
+            if not self._known:
+                return set()
+            used = {place.file for _, value in stubs() if (place := place_of(value)) is not None}
+            found = self._known - used - self._writing
+            self._close(found)
+            return found
+
+    def remove(self, unused: set[int]) -> None:
+        """Remove files now, or behind a later flush if snapshots still read them. Raises OSError."""
+        with self._lock:
+            if unused & self._known:
+                self._given_up.append((weakref.ref(self.reader), unused & self._known))
+                self._known -= unused
+                self.reader.later = PieceReader(self._folder)
+                self.reader = self.reader.later
+            gone = [found for found in self._given_up if found[0]() is None]
+            self._given_up = [found for found in self._given_up if found not in gone]
+        for _, files in gone:
+            for file in files:
+                _path(self._folder, file).unlink(missing_ok=True)
+
+    def link_into(self, folder: Path) -> None:
+        """Give all files second names in a checkpoint's folder, durably. Raises OSError."""
+        found = list(self._folder.glob(f"*{_SUFFIX}"))
+        for path in found:
+            with suppress(FileNotFoundError):  # it was given up before the checkpoint
+                os.link(path, folder / path.name)
+        if found:
+            self._files.sync_folder(folder)

@@ -1,0 +1,87 @@
+"""Where in the key space the bytes of a RocksDB instance lie, from its list of files and their indexes.
+
+No pair is read but one in each of a few hundred slices, which tells whether anything still counts there.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from shardforge.storage.large_values import key_of_piece, owner, pieces_span
+from shardforge.storage.rocksdb_options import until
+from shardforge.storage.sorted_files import BLOCK_SIZE
+
+SLICES: Final = 512
+BYTES_MIN: Final = 8 * BLOCK_SIZE
+"""Files that are smaller together have too few blocks to tell where their bytes are."""
+_SKIPPED_MAX: Final = 10_000
+
+Span = tuple[bytes, bytes]
+
+log = logging.getLogger("shardforge.storage")
+
+
+class FileSizes:
+    """The files of an instance at one moment."""
+
+    def __init__(self, folder: Path, files: Sequence[Mapping[str, Any]], iterator: Callable[[Any], Any]) -> None:
+        """`files`: as rocksdict lists them. `iterator` makes a cursor with some options."""
+        self._folder = folder
+        self._files = files
+        self._iterator = iterator
+
+    def share_before(self, key: bytes) -> float:
+        """The part of all bytes that has smaller keys. A file that has larger keys as well counts for a half."""
+        before = total = 0
+        for file in self._files:
+            total += 2 * file["size"]
+            before += file["size"] * ((owner(file["start_key"]) < key) + (owner(file["end_key"]) < key))
+        return before / (total or 1)
+
+    def dead_spans(self) -> list[Span]:
+        """The spans of files in which no key counts any more."""
+        spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._files})
+        return [span for span in spans if self._first_key(*span) is None]
+
+    def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
+        """Keys of a span in order, each with the bytes from it to the next; None where the files hold little."""
+        step = sum(file["size"] for file in self._files) // SLICES
+        if step * SLICES < BYTES_MIN:
+            return None
+        large = [(key_of_piece(key), size) for key, size in self._slices(*pieces_span(start, end), step)]
+        return sorted([*self._slices(start, end, step), *large])
+
+    def _slices(self, start: bytes, end: bytes, step: int) -> Iterator[tuple[bytes, int]]:
+        """The first key and the bytes of each slice in which something counts."""
+        files = [file for file in self._files if file["start_key"] < end and start <= file["end_key"]]
+        blocks = sorted(block for file in files for block in self._blocks(file, start, end))
+        size = 0
+        for place, (last, more) in enumerate(blocks, 1):
+            size += more
+            if place == len(blocks) or (size >= step and blocks[place][0] != last):
+                behind = min(end, last + b"\x00")
+                if (key := self._first_key(start, behind)) is not None:
+                    yield key, size
+                start, size = behind, 0
+
+    def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes) -> list[tuple[bytes, int]]:
+        """A key at the end of each block that may have keys of the span, and the block's bytes."""
+        from shardforge.storage.tables import Table  # it loads pyarrow, which a node with small shards does not need
+
+        try:
+            return Table(self._folder / file["name"].lstrip("/")).block_sizes(start, end)
+        except Exception as error:  # noqa: BLE001 - it was compacted meanwhile, or only RocksDB can read it
+            log.debug("the index of %s is not read: %r", file["name"], error)
+            return [(max(start, file["start_key"]), file["size"] // 2), (file["end_key"], file["size"] // 2)]
+
+    def _first_key(self, start: bytes, end: bytes) -> bytes | None:
+        """The first key of a span. None also where very many removed keys come before it, which take long to pass."""
+        options = until(end)
+        options.set_max_skippable_internal_keys(_SKIPPED_MAX)
+        cursor = self._iterator(options)
+        cursor.seek(start)
+        found: bytes | None = cursor.key() if start < end and cursor.valid() else None
+        return found
