@@ -14,6 +14,7 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.execute.deferral import Deferral
 from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import parse
 from shardforge.sql.session.catalog_functions import CatalogFunctions
@@ -28,6 +29,7 @@ class Evaluation:
     """What expressions over rows are evaluated with."""
 
     def __init__(self, bench: Bench) -> None:
+        self.deferral = Deferral()
         self.eval = self
         self.settings = bench.settings
         self.session = bench

@@ -41,9 +41,10 @@ async def truncate(ddl: Ddl, node: Node) -> str:
     for table in tables.values():
         await refuse_in_use(ddl, table, "TRUNCATE")
     firing = _triggers(ddl, tables.values())
-    run = Run(ddl.ctx.execution, ())
-    for triggers in firing:
-        await triggers.begin(TRUNCATE, run)
+    run = Run(ddl.ctx.execution, ()) if firing else None
+    if run is not None:
+        for triggers in firing:
+            await triggers.begin(TRUNCATE, run)
     for table in tables.values():
         await empty(ddl, table)
     if node.get("restart_seqs"):
@@ -52,9 +53,9 @@ async def truncate(ddl: Ddl, node: Node) -> str:
                 locked = await ddl.lock_exclusively(sequence)
                 changed = await restarted(ddl, locked, None)
                 await ddl.put(replace(changed, version=locked.version + 1))
-    for triggers in firing:
-        await triggers.end(TRUNCATE, run)
-    if firing:
+    if run is not None:
+        for triggers in firing:
+            await triggers.end(TRUNCATE, run)
         await run.finish()
     return "TRUNCATE TABLE"
 
