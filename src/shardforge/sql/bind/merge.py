@@ -101,7 +101,7 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     pairs = tuple(kept.items())
     changing = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in ("CMD_UPDATE", "CMD_DELETE"))
     places = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in _VERBS)
-    reading = tuple(_reading(change, pairs) for change in changes)
+    reading = tuple(replace(change, source=_reading(change.source, pairs)) for change in changes)
     return Merge(table, cte, reading, kept[key], kept[which], places, changing)
 
 
@@ -143,6 +143,8 @@ def _target(scope: Scope, node: Node, clauses: list[Node]) -> tuple[Table, Table
     for clause in clauses:
         if clause["commandType"] in _VERBS:
             target_of(scope, found, alias, _VERBS[clause["commandType"]])
+    if all(clause["commandType"] not in _VERBS for clause in clauses):
+        scope.shared.env.needs.relation(found.id, "r")  # even DO NOTHING takes some right
     if has_children(found) and node.get("inh"):
         found = whole_table(scope.shared.catalog, found)
     item = table_item(scope, found, alias, node)
@@ -181,9 +183,16 @@ def _insert(scope: Scope, relation: Node, clause: Node, rows: Relation) -> Inser
         lists = [{"List": {"items": clause["values"]}}]
         statement["selectStmt"] = {"SelectStmt": {"valuesLists": lists, "op": "SETOP_NONE"}}
     bound = bind_insert(scope, statement)
-    made = bound.source
-    assert isinstance(made, Values), "one row of VALUES"
-    return replace(bound, source=Project(rows, tuple(zip(made.columns, made.rows[0], strict=True))))
+    return replace(bound, source=_for_each(scope, bound.source, rows))
+
+
+def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
+    """The source of an INSERT, which is one row of VALUES, computed for each of the rows."""
+    if isinstance(source, Project):  # it puts together the columns that are given in parts
+        return replace(source, input=_for_each(scope, source.input, rows))
+    if not isinstance(source, Values):
+        raise scope.shared.error("set-returning functions are not allowed in the VALUES of MERGE", "0A000")
+    return Project(rows, tuple(zip(source.columns, source.rows[0], strict=True)))
 
 
 def _update(
@@ -210,17 +219,9 @@ def _update(
     )
 
 
-def _reading(change: _Change, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> _Change:
-    """The change with the columns of the rows that it reads, which are known when all clauses are bound."""
-    source = change.source
-    if isinstance(source, Project):
-        inner = source.input
-        assert isinstance(inner, Filter), "made by `bind_merge`"
-        return replace(change, source=replace(source, input=_with_columns(inner, pairs)))
-    assert isinstance(source, Filter), "made by `bind_merge`"
-    return replace(change, source=_with_columns(source, pairs))
-
-
-def _with_columns(rows: Filter, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> Filter:
-    assert isinstance(rows.input, CteScan), "made by `bind_merge`"
-    return replace(rows, input=replace(rows.input, columns=pairs))
+def _reading(source: Relation, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> Relation:
+    """A change's source with the columns of the rows that it reads, which are known when all clauses are bound."""
+    if isinstance(source, CteScan):
+        return replace(source, columns=pairs)
+    assert isinstance(source, Project | Filter), "made by `bind_merge`"
+    return replace(source, input=_reading(source.input, pairs))
