@@ -360,7 +360,7 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
     row = RowExpr(
         tuple(scope.use(column, home, location) for column in columns),
         tuple(column.name for column in columns),
-        item.row_type or oids.RECORD,
+        visible.row_type or item.row_type or oids.RECORD,
     )
     if not item.nullable:
         return row

@@ -117,12 +117,17 @@ def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
 
 def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     for kind, inner in node.items():
+        if kind == "RangeVar" and "reveals" in inner:
+            from shardforge.sql.bind.revealed import bind_revealed  # which opens relations too
+
+            return bind_revealed(scope, inner)
         if kind == "RangeVar":
             item = bind_range_var(scope, inner)
             return item, [Visible(item.alias, item.columns, item)]
         if kind == "RangeSubselect":
             item = _bind_subselect(scope, inner)
-            return item, [Visible(item.alias, item.columns, item, relation=item.alias is not None)]
+            unqualified = not inner.get("qualified")  # the rows of a rule are no part of `*`
+            return item, [Visible(item.alias, item.columns, item, item.alias is not None, unqualified)]
         if kind == "RangeFunction":
             item = bind_range_function(scope, inner)
             rename_columns(scope, item, inner.get("alias"))
@@ -195,7 +200,8 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
         if stored is not None:
             return TableItem(stored.pages, alias)
         return VirtualItem(found, alias)
-    needs.relation(found.id, "r")
+    if not node.get("written"):  # the relation of a statement with rules takes SELECT only for the columns it reads
+        needs.relation(found.id, "r")
     if isinstance(found, Table):
         if found.query is not None:
             if node.get("computed"):

@@ -18,13 +18,14 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.arrays import bind_row_items
 from shardforge.sql.bind.casts import coerce_boolean, resolve_unknown
 from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.implication import implies
 from shardforge.sql.bind.literal_rows import insert_scan, literal_rows, ordinary
 from shardforge.sql.bind.missing import missing_column
 from shardforge.sql.bind.returning import bind_returning, open_target
-from shardforge.sql.bind.row_security import as_reader_of, existing_row, new_rows
+from shardforge.sql.bind.row_security import as_reader_of, existing_row, names_columns, new_rows
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.select import ONE_ROW, bind_query, bind_simple, finish
-from shardforge.sql.bind.set_clause import bind_set_clause, check_stored, find_target_column, into_part, part_type
+from shardforge.sql.bind.set_clause import bind_set_clause, default_for_part, find_target_column, into_part, part_type
 from shardforge.sql.bind.tables import (
     XMAX,
     assign,
@@ -37,6 +38,7 @@ from shardforge.sql.bind.tables import (
     open_row,
 )
 from shardforge.sql.bind.tree import (
+    BoolOp,
     ColumnId,
     ColumnRef,
     ConflictClause,
@@ -74,22 +76,22 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     table, alias = target.table, target.alias
     targets, sites = _target_columns(scope, target.named, node)
     source, columns, targets = _bind_source(scope, table, node, targets, sites)
+    target.check_written((column.name for column in targets), "INSERT")
     if any("indirection" in item["ResTarget"] for item in node.get("cols", [])):
         source, columns, targets = _whole_columns(scope, table, node["cols"], source, columns, targets)
-    for column in targets:
-        check_stored(target.named, column, "insert into")
     given = {column.id for column in targets}
     with privileged():
         target.note(scope, given, "a")
-    shown = {column.id: column for column in target.named.columns}
     row = new_row(shared, table)
     if "onConflictClause" in node and "returningClause" in node:
         row[XMAX] = shared.new_column()
     defaults = []
-    for column in table.columns:
+    for column in target.defaulted():
+        if column.generated is not None and column.default is not None:
+            _takes_default(scope, column, False, "")  # a view's default is a value like any other
         if column.id in given or column.dropped or column.generated is not None or column.hidden:
             continue
-        default = bind_column_default(shared, table, shown.get(column.id, column))
+        default = bind_column_default(shared, table, column)
         if default is not None:
             defaults.append((column.id, default))
     parts = bind_parts(shared, table, row)
@@ -105,8 +107,9 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     if "returningClause" in node:
         scope.namespace = [target.shown(scope, open_returned(scope, table, alias, row))]
         outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
     with as_reader_of(scope, target.views):
-        returned = "returningClause" in node or "onConflictClause" in node
+        returned = names_columns(node.get("returningClause")) or "infer" in node.get("onConflictClause", ())
         tests = new_rows(scope, table, stored, "a", returned=returned)
         if conflict is not None and conflict.assignments is not None:
             updated = new_rows(scope, table, stored, "w", returned=True)
@@ -156,10 +159,13 @@ def _target_columns(scope: Scope, table: Table, node: Node) -> tuple[list[Column
     for item in node["cols"]:
         entry = item["ResTarget"]
         location = entry.get("location", 0)
-        column = find_target_column(scope, table, entry["name"], location, "insert into")
+        column = find_target_column(scope, table, entry["name"], location)
         if "indirection" in entry:
             column = replace(column, type_oid=part_type(scope, column, entry["indirection"], location))
-        elif any(other.id == column.id for other in found):
+        if any(
+            other.name == column.name and not ("indirection" in entry and "indirection" in earlier["ResTarget"])
+            for other, earlier in zip(found, node["cols"], strict=False)
+        ):
             raise scope.shared.error(f'column "{column.name}" specified more than once', "42701", location)
         found.append(column)
         sites.append(location)
@@ -170,10 +176,9 @@ def _whole_columns(
     scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     """Columns that are given in parts, `a[1], a[2]`, put together from NULL."""
-    if len(parts) != len(entries):
-        raise scope.shared.unsupported("DEFAULT beside a part of a column")
+    kept = {part.name for part in parts}  # the others take their defaults
     values: dict[int, Expression] = {}
-    for item, part, column in zip(entries, parts, given, strict=True):
+    for item, part, column in zip((e for e in entries if e["ResTarget"]["name"] in kept), parts, given, strict=True):
         entry = item["ResTarget"]
         reference: Expression = ColumnRef(column, part.type_oid, part.typmod)
         if "indirection" in entry:
@@ -208,7 +213,8 @@ def _bind_source(
     )
     if "valuesLists" in select and simple:
         literals = literal_rows(select["valuesLists"])
-        made = None if literals is None else _from_literals(scope, literals, node, targets, override)
+        in_parts = any("indirection" in item["ResTarget"] for item in node.get("cols", []))
+        made = None if literals is None or in_parts else _from_literals(scope, literals, node, targets, override)
         return made or _from_values(scope, table, ordinary(select["valuesLists"]), node, targets, sites, override)
     return _from_query(scope, table, select, node, targets, sites, override)
 
@@ -254,6 +260,10 @@ def _from_values(
     extra = values.sites[0][len(targets)] if width > len(targets) else None
     _check_width(scope, width, targets, sites, extra, "cols" in node)
     targets = targets[:width]
+    for offset, item in enumerate(node.get("cols", [])):
+        steps = item["ResTarget"].get("indirection")
+        if steps and any(row[offset] is None for row in each(values.rows)):
+            raise default_for_part(scope, steps, sites[offset])
     kept: list[int] = []
     for offset, column in enumerate(targets):
         breathe()
@@ -405,7 +415,8 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
     if not updating:
         return ConflictClause(arbiters, None, None, existing, excluded, assumed)
     scope.namespace.append(target.shown(scope, open_row(scope, table, "excluded", excluded)))
-    assignments = bind_set_clause(scope, target.named, node["targetList"], target.alias)
+    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
+    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
     target.note(scope, [attnum for attnum, _ in assignments], "w")
     where = None
     if "whereClause" in node:
@@ -505,7 +516,7 @@ def _matches(
     predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")
     assumed: list[tuple[Param, Const]] = []
     for part in conjuncts(predicate):
-        if part in wanted:
+        if wanted and implies(BoolOp("and", tuple(wanted)), part):
             continue
         likely = next((found for other in wanted if (found := _assumptions(other, part)) is not None), None)
         if likely is None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from shardforge.errors import QueryError
 from shardforge.sql.bind.from_clause import lookup_relation
 from shardforge.sql.bind.rows import fields_of
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.targets import bind_targets, resolve_unknown_targets
 from shardforge.sql.bind.tree import ColumnRef, Expression, OutputColumn
+from shardforge.sql.bind.view_columns import rules_due
 from shardforge.sql.bind.view_targets import ChangeTarget, target_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.rules import enabled
+from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.types import oids
 
 
@@ -18,18 +20,16 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     """The relation that a statement changes."""
     name = node["relname"]
     location = node.get("location", 0)
-    if "schemaname" not in node and scope.find_cte(name) is not None:
-        raise scope.shared.error(f'relation "{name}" cannot be the target of a modifying statement', "42P01", location)
-    found = lookup_relation(scope, node)
-    alias = node["alias"]["aliasname"] if "alias" in node else name
-    if isinstance(found, Table | View) and found.rules and not node.get("unruled") and scope.shared.env.names is None:
-        refuse_rules(scope, found, verb)
-    if isinstance(found, Table):
-        if found.query is not None and not node.get("computed"):
-            raise scope.shared.error(f'cannot change materialized view "{found.name}"', "42809")
-        return target_of(scope, found, alias, verb)
-    if isinstance(found, View):
-        return target_of(scope, found, alias, verb)
+    found = lookup_relation(scope, node)  # never a WITH query, even one of that name
+    if isinstance(found, Table) and found.query is not None and not node.get("computed"):
+        raise scope.shared.error(f'cannot change materialized view "{found.name}"', "42809")
+    if isinstance(found, Table | View):
+        replica = getattr(scope.shared.env.settings, "replica", False)
+        stored = scope.shared.env.names is not None
+        ruled = None if stored else rules_due(scope.shared.catalog, found, node, verb[0].lower(), replica=replica)
+        if ruled is not None:
+            raise _not_rewritten(scope, ruled.rules)
+        return target_of(scope, found, node["alias"]["aliasname"] if "alias" in node else name, verb)
     if isinstance(found, Sequence):
         raise scope.shared.error(f'cannot change sequence "{name}"', "42809", location)
     if isinstance(found, VirtualTable):
@@ -37,11 +37,8 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     raise scope.shared.error(f'cannot open relation "{name}"', "42809", location)
 
 
-def refuse_rules(scope: Scope, found: Table | View, verb: str) -> None:
-    """Raises: 0A000 where rules hold for a statement that is not rewritten, as inside WITH."""
-    rules = enabled(found.rules, verb[0].lower(), replica=getattr(scope.shared.env.settings, "replica", False))
-    if not rules:
-        return
+def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
+    """The error where rules hold for a statement that is not rewritten, as inside WITH."""
     what = "DO INSTEAD"
     if not any(rule.actions for rule in rules):
         what = "DO INSTEAD NOTHING"
@@ -51,7 +48,7 @@ def refuse_rules(scope: Scope, found: Table | View, verb: str) -> None:
         what = "DO ALSO"
     elif sum(len(rule.actions) for rule in rules) > 1:
         what = "multi-statement DO INSTEAD"
-    raise scope.shared.error(f"{what} rules are not supported for data-modifying statements in WITH", "0A000")
+    return scope.shared.error(f"{what} rules are not supported for data-modifying statements in WITH", "0A000")
 
 
 def bind_returning(scope: Scope, node: Node) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:

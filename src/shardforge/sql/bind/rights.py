@@ -89,14 +89,17 @@ class Needs:
 
     @contextmanager
     def in_view(self, view: View) -> Iterator[None]:
-        """What is noted meanwhile is for the owner of a view, unless it reads as its reader."""
+        """What is noted meanwhile is for the owner of a view, or with security_invoker for the current user."""
         before = self.role
-        if not reads_as_reader(view):
-            self.role = view.owner
+        self.role = 0 if reads_as_reader(view) else view.owner
         try:
             yield
         finally:
             self.role = before
+
+    def reads(self, oid: int) -> bool:
+        """Whether SELECT on a relation has been noted for the role that the statement is bound as."""
+        return (self.role, oid, "r") in self._relations
 
     def listed(self) -> tuple[Need, ...]:
         """All that was noted; what the statement itself needs comes first."""

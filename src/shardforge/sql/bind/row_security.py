@@ -9,21 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.casts import coerce_boolean
 from shardforge.sql.bind.dispatch import bind_in
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tree import BoolOp, Const, Expression, RowTest
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.types import oids
-
-_NO_RIGHT: Final = (0, 0)
-"""A policy looks at columns of its table that the user may not read."""
 
 
 def limits(scope: Scope, table: Table) -> Access | None:
@@ -144,7 +141,7 @@ def _named(source: Node, row: Visible) -> Visible:
     shown = [column for column in row.columns if not column.hidden]
     names = [*given, *(column.name for column in shown[len(given) :])]
     columns = [
-        RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=_NO_RIGHT)
+        RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)
         for name, c in zip(names, shown, strict=True)
     ]
     return Visible(alias.get("aliasname", source["relname"]), columns, row.item)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import QueryError, too_deep
 from shardforge.sql.bind.environment import BindEnvironment
@@ -149,6 +149,10 @@ class RangeColumn:
     collation: str = ""
 
 
+NO_RIGHT: Final = (0, 0)
+"""The `right` of a column that a policy, view or rule reads, whatever the user may."""
+
+
 @dataclass(slots=True, eq=False)
 class Visible:
     """A namespace entry: a relation name, its columns, and which of the two can be used."""
@@ -160,6 +164,8 @@ class Visible:
     unqualified: bool = True
     lateral_only: bool = False
     lateral_ok: bool = True
+    row_type: int = 0
+    """The type of the whole row, where the entry shows its item as a view does."""
 
 
 @dataclass(slots=True, eq=False)

@@ -15,7 +15,7 @@ from shardforge.sql.bind.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.pathways import element_of, part_of
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.subscripts import bind_keys, bind_steps
+from shardforge.sql.bind.subscripts import bind_keys, bind_steps, subscript
 from shardforge.sql.bind.tables import assign, bind_column_default
 from shardforge.sql.bind.tree import (
     ColumnId,
@@ -30,30 +30,24 @@ from shardforge.sql.bind.tree import (
     Subquery,
     SubscriptAssignment,
 )
-from shardforge.sql.bind.view_targets import NOT_STORED
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.types import oids
 
 
-def find_target_column(scope: Scope, table: Table, name: str, location: int | None, doing: str = "update") -> Column:
-    """The column that a statement assigns to. Raises 42703, or 0A000 for one that a view computes."""
+def find_target_column(scope: Scope, table: Table, name: str, location: int | None) -> Column:
+    """The column that a statement assigns to. Raises 42703, or 0A000 for a system column."""
     for column in table.columns:
         if column.name == name and not column.dropped and not column.hidden:
-            check_stored(table, column, doing)
             return column
     if name in SYSTEM_COLUMNS:
         raise scope.shared.error(f'cannot assign to system column "{name}"', "0A000", location)
     raise scope.shared.error(f'column "{name}" of relation "{table.name}" does not exist', "42703", location)
 
 
-def check_stored(table: Table, column: Column, doing: str) -> None:
-    """0A000 for a column of a view that is no column of the table below."""
-    if column.id == NOT_STORED:
-        raise QueryError(
-            f'cannot {doing} column "{column.name}" of view "{table.name}"',
-            "0A000",
-            detail="View columns that are not columns of their base relation are not updatable.",
-        )
+def default_for_part(scope: Scope, steps: list[Node], location: int | None) -> QueryError:
+    """The error for DEFAULT as the value of a part of a column."""
+    part = "a subfield" if "String" in steps[0] else "an array element"
+    return scope.shared.error(f"cannot set {part} to DEFAULT", "0A000", location)
 
 
 def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -> tuple[tuple[int, Expression], ...]:
@@ -67,7 +61,7 @@ def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -
         location = entry.get("location", 0)
         column = find_target_column(scope, table, entry["name"], location)
         steps = entry.get("indirection")
-        value = _value(scope, table, column, entry["val"], rows, bool(steps))
+        value = _value(scope, entry["val"], rows, steps)
         if column.id in assignments and not (steps and column.id in partial):
             raise scope.shared.error(f'multiple assignments to same column "{column.name}"', "42601")
         if value is not None:
@@ -108,7 +102,7 @@ def _check_assignable(scope: Scope, column: Column) -> None:
         )
 
 
-def _value(scope: Scope, table: Table, column: Column, node: Node, rows: _Rows, partial: bool) -> Expression | None:
+def _value(scope: Scope, node: Node, rows: _Rows, steps: list[Node] | None) -> Expression | None:
     """The value assigned; None for DEFAULT."""
     reference = node.get("MultiAssignRef")
     if reference is not None:
@@ -118,12 +112,8 @@ def _value(scope: Scope, table: Table, column: Column, node: Node, rows: _Rows, 
             return found
         node = node_or_value
     if "SetToDefault" in node:
-        if partial:
-            raise scope.shared.error(
-                "cannot set an array element to DEFAULT",
-                "0A000",
-                node["SetToDefault"].get("location", 0),
-            )
+        if steps:
+            raise default_for_part(scope, steps, node["SetToDefault"].get("location", 0))
         return None
     return bind(scope, node)
 
@@ -211,8 +201,9 @@ def part_type(scope: Scope, column: Column, steps: list[Node], location: int | N
     if "String" in steps[0]:
         field = _field(scope, column, steps[0], location)[1]
         return part_type(scope, field, steps[1:], location) if steps[1:] else field.type_oid
-    if not all("A_Indices" in step for step in steps):
-        raise scope.shared.unsupported("assignment to a field of an array's element", location)
+    subscripts, rest = _split(steps)
+    if rest:
+        return part_type(scope, _element(scope, column, subscripts, location), rest, location)
     if column.type_oid == oids.JSONB:
         return oids.JSONB
     element = part_of(column.type_oid)
@@ -227,6 +218,17 @@ def part_type(scope: Scope, column: Column, steps: list[Node], location: int | N
     if not element_of(column.type_oid):
         raise scope.shared.error("updates on slices of fixed-length arrays not implemented", "0A000", location)
     return column.type_oid
+
+
+def _split(steps: list[Node]) -> tuple[list[Node], list[Node]]:
+    """(the subscripts that come first, the steps from the next field on)."""
+    count = next((place for place, step in enumerate(steps) if "A_Indices" not in step), len(steps))
+    return steps[:count], steps[count:]
+
+
+def _element(scope: Scope, column: Column, subscripts: list[Node], location: int | None) -> Column:
+    """A column that stands for what the subscripts select."""
+    return Column(column.id, column.name, part_type(scope, column, subscripts, location), column.typmod)
 
 
 def _field(scope: Scope, column: Column, step: Node, location: int | None) -> tuple[int, Column]:
@@ -276,6 +278,10 @@ def into_part(
     place = entry.get("location", 0)
     if "String" in steps[0]:
         return _into_field(scope, column, base, steps, value, entry)
+    steps, rest = _split(steps)
+    if rest:
+        element = subscript(scope, base, [step["A_Indices"] for step in steps], place)
+        value = into_part(scope, _element(scope, column, steps, place), element, rest, value, entry)
     wanted = part_type(scope, column, steps, place)
     made = coerce_to_target(scope, value, wanted, column.typmod, ASSIGNMENT, _site(entry.get("val", {})))
     if made is None:

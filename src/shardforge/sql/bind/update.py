@@ -15,6 +15,7 @@ from shardforge.sql.bind.from_clause import bind_item, check_names, cross, key_o
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.ranges import RangeItem, TableItem
 from shardforge.sql.bind.returning import bind_returning, open_target
+from shardforge.sql.bind.revealed import revealed
 from shardforge.sql.bind.row_security import as_reader_of, names_columns, new_rows, visible_rows
 from shardforge.sql.bind.scope import Node, Scope, Visible
 from shardforge.sql.bind.set_clause import bind_set_clause
@@ -28,10 +29,9 @@ from shardforge.sql.bind.tree import (
     Relation,
     Update,
 )
+from shardforge.sql.bind.view_columns import select_of
 from shardforge.sql.bind.view_targets import ChangeTarget
 from shardforge.sql.bind.with_clause import bind_with, wrap_with
-from shardforge.sql.catalog.descriptors import View
-from shardforge.sql.parse.statements import parse_query
 
 _COMMANDS: Final = {"UPDATE": "w", "DELETE": "d"}
 
@@ -46,7 +46,8 @@ def _open(
     target = open_target(scope, node, verb)
     item: RangeItem
     if target.triggered is None:
-        named = _source(target.views[0]) if target.views else node  # ONLY before a view's name says nothing
+        # ONLY before a view's name says nothing.
+        named = select_of(target.views[0])["fromClause"][0]["RangeVar"] if target.views else node
         if has_children(target.table) and named.get("inh"):
             target = replace(target, table=whole_table(scope.shared.catalog, target.table))
         item = table_item(scope, target.table, target.alias, named)
@@ -59,14 +60,8 @@ def _open(
             item.policies = visible_rows(scope, target.table, row, _COMMANDS[verb] + "r" * reads)
     conditions = target.conditions(scope, row)
     visible = target.shown(scope, row)
-    scope.namespace = [visible]
+    scope.namespace = [visible, revealed(row)] if "reveals" in node else [visible]
     return target, item, visible, conditions
-
-
-def _source(view: View) -> Node:
-    """What a view that can be written through has in FROM: its table, or ONLY that."""
-    source = parse_query(view.query)["SelectStmt"]["fromClause"][0]["RangeVar"]
-    return {"inh": bool(source.get("inh"))}
 
 
 def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
@@ -124,7 +119,8 @@ def bind_update(scope: Scope, node: Node) -> Update:
         source = _bind_others(scope, visible, node["fromClause"])
     where = _where(scope, node)
     old = _all_columns(scope, item)
-    assignments = bind_set_clause(scope, target.named, node["targetList"], target.alias)
+    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
+    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
     target.note(scope, [attnum for attnum, _ in assignments], "w")
     row = new_row(shared, table)
     parts = bind_parts(shared, table, row)
@@ -135,6 +131,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
         others = scope.namespace[1:]
         scope.namespace = [target.shown(scope, open_returned(scope, table, target.alias, row)), *others]
         outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
     key = None if target.triggered else key_of(scope, item)
     with as_reader_of(scope, target.views):
         tests = new_rows(scope, table, stored, "w", returned=reads)
@@ -172,6 +169,7 @@ def bind_delete(scope: Scope, node: Node) -> Delete:
     expressions: tuple[Expression, ...] = ()
     if "returningClause" in node:
         outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
     key = None if target.triggered else key_of(scope, item)
     return Delete(
         table,

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement
 from shardforge.sql.bind.tree import BoundStatement
+from shardforge.sql.bind.view_columns import shown_columns
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
@@ -33,11 +34,11 @@ from shardforge.sql.stored.rules import (
     reference,
     replaced,
     select,
-    shown_columns,
     subquery,
     target,
     typed,
     with_sides,
+    with_typed_values,
 )
 from shardforge.sql.types.registry import format_type
 
@@ -284,10 +285,8 @@ def _learned(ddl: Ddl, relation: Relation, event: str, node: Node) -> _Learned:
         return _Learned(relation, tree, uses, _others_used(ddl, query, uses, bind_statement(query, environment)))
     if kind == "InsertStmt":
         tree = {kind: _with_columns(ddl, tree[kind])}
-    statement = joined(tree, rows)
+    statement = joined(with_typed_values(ddl.catalog, ddl.search_path, tree), rows)
     bound: Any = bind_statement(statement, environment)
-    for _, names in uses.stars.values():
-        names[:] = [name for name in names if name[0] != ROWS]
     if "returningClause" in tree[kind]:
         _check_returning(relation, bound.returning)
     return _Learned(relation, tree, uses, _others_used(ddl, statement, uses, bound))
@@ -296,7 +295,14 @@ def _learned(ddl: Ddl, relation: Relation, event: str, node: Node) -> _Learned:
 def _others_used(ddl: Ddl, statement: Node, uses: NameUses, bound: BoundStatement) -> tuple[int, ...]:
     """The types, routines and objects of other kinds that a statement needs."""
     resolved = NameResolver(ddl, uses, statement).visit(statement)
-    return (*types_used(bound, deparse_statement(resolved)), *routines_used(bound))
+    return (*types_used(bound, deparse_statement(_unmarked(resolved))), *routines_used(bound))
+
+
+def _unmarked(node: Any) -> Any:
+    """The tree without the mark that `joined` leaves for the binder, which SQL has no word for."""
+    if isinstance(node, dict):
+        return {key: _unmarked(value) for key, value in node.items() if key != "qualified"}
+    return [_unmarked(item) for item in node] if isinstance(node, list) else node
 
 
 def _with_columns(ddl: Ddl, node: Node) -> Node:

@@ -15,7 +15,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.regtypes import lookup_reg_literal, split_name
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.bind.view_targets import updatable_columns
+from shardforge.sql.bind.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
     Enum,
@@ -422,14 +422,10 @@ class CatalogFunctions(SearchObjects):
     def writable(self, oid: int, column: int, include_triggers: bool) -> str:
         """Which of 'i' INSERT, 'u' UPDATE and 'd' DELETE a relation takes, or a column if it is not 0."""
         found = self.snapshot.relation_by_id(oid)
-        if isinstance(found, Table):
-            return "" if found.query is not None else "iud"
-        if not isinstance(found, View):
+        if not isinstance(found, Table | View):
             return ""
-        columns = updatable_columns(self.snapshot, found)
-        if any(columns) and (not column or (column <= len(columns) and columns[column - 1])):
-            return "iud"
-        return "".join(event for event in "iud" if include_triggers and found.fires_instead(event))
+        names = [own.name for own in found.columns if own.id == column] if column else None
+        return "".join(sorted(writable_events(self.snapshot, found, names, triggers=include_triggers)))
 
     def get_constraintdef(self, oid: int, pretty: bool) -> str | None:
         """A constraint's clause."""

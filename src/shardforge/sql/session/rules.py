@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.tree import OutputColumn, Query
-from shardforge.sql.bind.view_targets import refusal
+from shardforge.sql.bind.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
@@ -34,6 +34,7 @@ from shardforge.sql.stored.rules import (
     subquery,
     target,
     with_names,
+    with_typed_values,
     without_rules,
 )
 
@@ -61,14 +62,6 @@ class Prepare(Protocol):
     def __call__(self, node: Node, types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared: ...
 
 
-class Ruled(NamedTuple):
-    """A statement's relation, and the rules that hold for the statement."""
-
-    relation: Table | View
-    event: str
-    rules: list[Rule]
-
-
 def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, replica: bool) -> Ruled | None:
     """The rules that hold for a statement; None: there are none."""
     kind, inner = next(iter(node.items()))
@@ -79,24 +72,25 @@ def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, repl
     if schema is not None and schema != "pg_temp" and catalog.schema_by_name(schema) is None:
         return None
     found = catalog.relation(schema, inner["relation"]["relname"], path)
-    if not isinstance(found, Table | View) or not found.rules:
+    if not isinstance(found, Table | View):
         return None
-    rules = enabled(found.rules, event, replica=replica)
-    if "onConflictClause" in inner and (
-        any(rule.actions for rule in rules) or any(rule.event == UPDATE for rule in found.rules)
-    ):
-        message = "INSERT with ON CONFLICT clause cannot be used with table that has INSERT or UPDATE rules"
-        raise QueryError(message, "0A000")
-    return Ruled(found, event, rules) if rules else None
+    for relation in changed_relations(catalog, found, event) if "onConflictClause" in inner else ():
+        rules = enabled(relation.rules, event, replica=replica)
+        if any(rule.actions for rule in rules) or any(rule.event == UPDATE for rule in relation.rules):
+            message = "INSERT with ON CONFLICT clause cannot be used with table that has INSERT or UPDATE rules"
+            raise QueryError(message, "0A000")
+    return rules_due(catalog, found, inner["relation"], event, replica=replica)
 
 
 class _Rewriting:
     """The rules applied to one statement."""
 
     def __init__(self, ruled: Ruled, node: Node, environment: BindEnvironment) -> None:
-        self._relation, self._event, self._rules = ruled
+        self._relation, self._event, self._rules, self._views = ruled
+        for view in self._views:
+            written_below(environment.catalog, view, _WORDS[self._event])
         self._environment = environment
-        self._rows = StatementRows(environment.catalog, ruled.relation, node, self._width)
+        self._rows = StatementRows(environment.catalog, ruled, node, self._width)
         self._node = node
         self.kind, self.inner = next(iter(node.items()))
 
@@ -110,8 +104,15 @@ class _Rewriting:
 
     def ask(self) -> tuple[Need, ...]:
         """Learn the types of the parameters, and the rights that the statement takes itself."""
-        bind_statement({"SelectStmt": self._rows.asked()}, self._environment)
-        return (*self._environment.needs.listed(), Need("r", self._relation.id, _RIGHTS[self._event]))
+        needs, right = self._environment.needs, _RIGHTS[self._event]
+        for query in filter(None, (self._rows.asked(), self._rows.asked_back())):
+            bind_statement({"SelectStmt": query}, self._environment)
+        levels = (*self._views, self._relation)
+        needs.relation(levels[0].id, right)
+        for view, below in zip(self._views, levels[1:], strict=True):
+            with needs.in_view(view):
+                needs.relation(below.id, right)
+        return needs.listed()
 
     def actions(self, rule: Rule) -> list[Node]:
         """What a rule does."""
@@ -122,6 +123,7 @@ class _Rewriting:
         found = []
         for text in rule.actions:
             action = replaced(with_names(parse_query(text)), self._relation, of_rows, sides)
+            action = with_typed_values(self._environment.catalog, self._environment.search_path, action)
             once = self._rows.single if self._event == INSERT else not self._rows.has_conditions
             rows = None if once and not conditions and not names_rows(action) else self._rows.rows()
             ((kind, made),) = joined(action, rows, conditions).items()
@@ -134,8 +136,8 @@ class _Rewriting:
             return None
         taken = [rule.condition for rule in self._rules if rule.instead and rule.condition is not None]
         if not taken:
-            return without_rules(self._node)
-        if isinstance(self._relation, View):
+            return without_rules(self._node, self._relation)
+        if isinstance(self._relation, View) and not self._relation.fires_instead(self._event):
             reason = "Views with conditional DO INSTEAD rules are not automatically updatable."
             raise refusal(self._relation, _WORDS[self._event], reason)
         value = of_rows if self._event == INSERT else self._rows.value
@@ -152,14 +154,14 @@ class _Rewriting:
             given = [self.inner["whereClause"]] if "whereClause" in self.inner else []
             parts = [*given, *left]
             where = parts[0] if len(parts) == 1 else {"BoolExpr": {"boolop": "AND_EXPR", "args": parts}}
-            return without_rules({self.kind: {**self.inner, "whereClause": where}})
-        names = [column.name for column in self._rows.columns if column.generated is None]
-        source = select(
-            [target(of_rows("new", name), name) for name in names], [subquery(self._rows.rows(), ROWS)], left
-        )
+            limited = {**self.inner, "relation": self._rows.range_var(), "whereClause": where}
+            return without_rules({self.kind: limited}, self._relation)
+        names = self._rows.writable()
+        values = [target(of_rows("new", own), name) for name, own in names.items()]
+        source = select(values, [subquery(self._rows.rows(), ROWS)], left)
         cols = [{"ResTarget": {"name": name}} for name in names]
         kept = {**self.inner, "cols": cols, "selectStmt": {"SelectStmt": source}}
-        return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}})
+        return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
 
     def returning(self, action: Node, *, answers: bool) -> Node:
         """An action of INSTEAD that answers the statement's RETURNING, or nothing."""
@@ -192,7 +194,7 @@ def prepare(
     ruled: Ruled, node: Node, environment: BindEnvironment, make: Prepare, inside: frozenset[tuple[int, str]]
 ) -> tuple[tuple[Step, ...], tuple[Need, ...], tuple[OutputColumn, ...] | None]:
     """(the statements, the rights that it takes besides theirs, the columns that it returns). Raises: 42P17, 0A000."""
-    relation, event, rules = ruled
+    relation, event, rules, _ = ruled
     if (relation.id, event) in inside:
         raise QueryError(f'infinite recursion detected in rules for relation "{relation.name}"', "42P17")
     inside = inside | {(relation.id, event)}
@@ -208,10 +210,8 @@ def prepare(
             kind = next(iter(action))
             if original is None:
                 action = rewriting.returning(action, answers=rule is answering)
-            prepared = make(action, types, inside)
-            owned = tuple(_as_owner(need, relation, rule) for need in prepared.needs if _is_rules(need, relation, rule))
             counts = original is None and rule.instead and kind == rewriting.kind
-            steps.append(Step(replace(prepared, needs=owned), counts))
+            steps.append(Step(_as_owner(make(action, types, inside), relation, rule), counts))
     if "withClause" in rewriting.inner and len(steps) + (original is not None) > 1:
         message = "WITH cannot be used in a query that is rewritten by rules into multiple queries"
         raise QueryError(message, "0A000")
@@ -223,13 +223,15 @@ def prepare(
     return tuple(steps), needs, columns
 
 
-def _is_rules(need: Need, relation: Table | View, rule: Rule) -> bool:
-    """Whether it is the rule that takes a right, and not the user's own expressions."""
-    return need.kind != "r" or bool(need.role) or need.oid == relation.id or need.oid in rule.depends_on
-
-
-def _as_owner(need: Need, relation: Table | View, rule: Rule) -> Need:
-    return need._replace(role=relation.owner) if need.kind == "r" and not need.role else need
+def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
+    """An action that takes the owner's rights on what the rule names. For all else the user's go on counting."""
+    named = {relation.id, *rule.depends_on}
+    needs = tuple(
+        need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need
+        for need in action.needs
+    )
+    steps = action.steps and tuple(s._replace(prepared=_as_owner(s.prepared, relation, rule)) for s in action.steps)
+    return replace(action, needs=needs, steps=steps)
 
 
 async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

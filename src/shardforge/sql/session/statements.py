@@ -14,6 +14,7 @@ from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.bind.view_columns import Ruled
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import compile_plan
@@ -99,7 +100,7 @@ def prepare_statement(
 
 def _rewritten(
     statement: Statement,
-    ruled: rules.Ruled,
+    ruled: Ruled,
     environment: BindEnvironment,
     declared: tuple[int, ...],
     inside: frozenset[tuple[int, str]],

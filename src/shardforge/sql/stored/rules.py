@@ -8,17 +8,28 @@ Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteRuleAction, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.literal_rows import ordinary
 from shardforge.sql.bind.names import column_name
+from shardforge.sql.bind.revealed import BELOW
 from shardforge.sql.bind.tables import column_default
+from shardforge.sql.bind.view_columns import (
+    Ruled,
+    changed_relations,
+    names_below,
+    select_of,
+    shown_columns,
+    source_names,
+    sources,
+    with_view_defaults,
+)
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.quoting import quote_qualified
-from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.rules import INSERT, Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.parse import parse_expression, parse_type_name
@@ -33,11 +44,6 @@ _SIDES: Final = ("old", "new")
 _CUT: Final = frozenset({1042, 1043, 1560, 1562})
 """char, varchar, bit and varbit: an explicit cast would cut a value that is too long, instead of refusing it."""
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
-
-
-def shown_columns(relation: Table | View) -> list[Column]:
-    """The columns of `old` and `new`."""
-    return [column for column in relation.columns if not column.dropped and not column.hidden]
 
 
 def reference(*names: str) -> Node:
@@ -92,60 +98,99 @@ def typed(catalog: CatalogSnapshot, value: Node, column: Column) -> Node:
 # ---- the rows that a statement is about ----------------------------------------------------------
 
 
-class StatementRows:
-    """What an INSERT, UPDATE or DELETE is about, as expressions over its own FROM."""
+def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View, column: Column) -> Node:
+    """A value for a column of a relation. None and DEFAULT give its default; a generated column has none yet."""
+    if value is not None and "SetToDefault" not in value:
+        return typed(catalog, value, column)
+    text = column_default(column, catalog)
+    if column.identity and column.default is None:
+        text = f"nextval('{catalog.parts.owned_sequences[relation.id, column.id].id}'::regclass)"
+    return typed(catalog, _NULL if text is None or column.generated is not None else parse_expression(text), column)
 
-    def __init__(
-        self, catalog: CatalogSnapshot, relation: Table | View, node: Node, width: Callable[[Node], int]
-    ) -> None:
+
+def _substituted(node: Any, alias: str, values: Mapping[str, Node]) -> Any:
+    """An expression with values in place of the columns of the relation `alias`."""
+    if isinstance(node, list):
+        return [_substituted(item, alias, values) for item in node]
+    if not isinstance(node, dict):
+        return node
+    names = [field.get("String", {}).get("sval") for field in node.get("ColumnRef", {}).get("fields", [])]
+    if names and names[-1] in values and names[:-1] in ([], [alias]):
+        return values[names[-1]]
+    return {key: _substituted(value, alias, values) for key, value in node.items()}
+
+
+class StatementRows:
+    """What an INSERT, UPDATE or DELETE is about, as expressions over its own FROM.
+
+    `old` and `new` have the columns of the relation with the rules, which the statement may name through views.
+    """
+
+    def __init__(self, catalog: CatalogSnapshot, ruled: Ruled, node: Node, width: Callable[[Node], int]) -> None:
         """`width`: how many columns a SELECT has."""
         self._catalog = catalog
-        self.relation = relation
+        self.relation, self._views = ruled.relation, ruled.views
+        self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
-        self.columns = shown_columns(relation)
+        self.columns = [c for c in with_view_defaults(self._views, self.relation) if not c.dropped and not c.hidden]
         self._width = width
         self._alias = self.node["relation"].get("alias", {}).get("aliasname", self.node["relation"]["relname"])
-        self.assigned = dict(self._assignments()) if self.kind == "UpdateStmt" else {}
+        self.assigned = self._assignments() if self.kind == "UpdateStmt" else {}
         self.single = self.kind == "InsertStmt" and self._is_single()
         """Whether it is one row that is written out."""
 
-    def _default(self, column: Column) -> Node:
-        """What a column gets when it is not given; a generated one nothing yet."""
-        text = column_default(column, self._catalog)
-        if column.identity and column.default is None:
-            owned = (one.id for one in self._catalog.sequences() if one.owned_by == (self.relation.id, column.id))
-            text = f"nextval('{next(owned)}'::regclass)"
-        return typed(
-            self._catalog, _NULL if text is None or column.generated is not None else parse_expression(text), column
-        )
-
-    def _value(self, value: Node, column: Column) -> Node:
-        return self._default(column) if "SetToDefault" in value else typed(self._catalog, value, column)
+    def range_var(self) -> Node:
+        """The statement's relation, over which `value` can be used."""
+        given: Node = self.node["relation"]
+        return {**given, "reveals": self.relation.id} if self._views else given
 
     def rows(self) -> Node:
         """The SELECT of them."""
         if self.kind == "InsertStmt":
             return self._inserted()
-        targets = [target(reference(self._alias, column.name), f"old.{column.name}") for column in self.columns]
-        if self.kind == "UpdateStmt":
-            targets += [target(self.value("new", column.name), f"new.{column.name}") for column in self.columns]
-        return select(targets, self._from(), self._where())
+        sides = _SIDES if self.kind == "UpdateStmt" else _SIDES[:1]
+        targets = [target(self.value(side, c.name), f"{side}.{c.name}") for side in sides for c in self.columns]
+        return select(targets, self._from(self.range_var()), self._where())
 
     def asked(self) -> Node:
         """A SELECT that takes the rights which the statement's own expressions take."""
         if self.kind == "InsertStmt":
             return self.with_ctes(self._inserted())
         values = [target(value, name) for name, value in self.assigned.items()] or [target(_NULL, "one")]
-        return self.with_ctes(select(values, self._from(), self._where()))
+        return self.with_ctes(select(values, self._from(self._written_var()), self._where()))
+
+    def asked_back(self) -> Node | None:
+        """The same for its RETURNING, if it has one."""
+        if "returningClause" not in self.node:
+            return None
+        return self.with_ctes(select(self.node["returningClause"]["exprs"], self._from(self._written_var())))
+
+    def _written_var(self) -> Node:
+        return {**self.node["relation"], "written": True}
 
     def value(self, side: str, name: str) -> Node:
         """A column of `old` or `new`, over the FROM of an UPDATE or DELETE."""
-        return self.assigned[name] if side == "new" and name in self.assigned else reference(self._alias, name)
+        if side == "new" and name in self.assigned:
+            return self.assigned[name]
+        return reference(BELOW if self._views else self._alias, name)
+
+    def writable(self) -> dict[str, str]:
+        """The columns that an INSERT can give, by the statement's names for them."""
+        names = {column.name: column.name for column in self.columns if column.generated is None}
+        for view, below in self._upwards():
+            by_source = {source: name for name, source in sources(view, below).items()}
+            names = {by_source[name]: own for name, own in names.items() if name in by_source}
+        return names
+
+    def _upwards(self) -> Iterator[tuple[View, Table | View]]:
+        """Each view with the relation below it, the innermost first."""
+        return zip(self._views[::-1], (self.relation, *self._views[::-1]), strict=False)
 
     @property
     def has_conditions(self) -> bool:
         """Whether the rows that are changed are not simply all."""
-        return "whereClause" in self.node or "fromClause" in self.node or "usingClause" in self.node
+        in_views = any("whereClause" in select_of(view) for view in self._views)
+        return in_views or any(clause in self.node for clause in ("whereClause", "fromClause", "usingClause"))
 
     def with_ctes(self, made: Node) -> Node:
         """A statement that may name the WITH queries of this one."""
@@ -155,9 +200,9 @@ class StatementRows:
         others = made.get("withClause", {}).get("ctes", [])
         return {**made, "withClause": {**own, "ctes": [*own["ctes"], *others]}}
 
-    def _from(self) -> list[Node]:
+    def _from(self, relation: Node) -> list[Node]:
         others: list[Node] = self.node.get("fromClause", self.node.get("usingClause", []))
-        return [{"RangeVar": self.node["relation"]}, *others]
+        return [{"RangeVar": relation}, *others]
 
     def _where(self) -> list[Node]:
         return [self.node["whereClause"]] if "whereClause" in self.node else []
@@ -166,17 +211,12 @@ class StatementRows:
         """The entries of a RETURNING, over an action whose own RETURNING gives the relation's columns."""
         given = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
         values = {column.name: value for column, value in zip(self.columns, given, strict=True)}
-
-        def visit(node: Any) -> Any:
-            if isinstance(node, list):
-                return [visit(item) for item in node]
-            if not isinstance(node, dict):
-                return node
-            names = [field.get("String", {}).get("sval") for field in node.get("ColumnRef", {}).get("fields", [])]
-            if names and names[-1] in values and names[:-1] in ([], [self._alias]):
-                return values[names[-1]]
-            return {key: visit(value) for key, value in node.items()}
-
+        for view, below in self._upwards():
+            query = select_of(view)
+            alias, names = source_names(query, [column.name for column in shown_columns(below)])
+            known = dict(zip(names, values.values(), strict=True))
+            entries = zip(view.columns, query["targetList"], strict=True)
+            values = {column.name: _substituted(entry["ResTarget"]["val"], alias, known) for column, entry in entries}
         found: list[Node] = []
         for item in wanted:
             value = item["ResTarget"]["val"]
@@ -184,22 +224,31 @@ class StatementRows:
             if "A_Star" in fields[-1] and (len(fields) == 1 or fields[0]["String"]["sval"] == self._alias):
                 found += [target(one, name) for name, one in values.items()]
             else:
-                found.append(target(visit(value), item["ResTarget"].get("name", column_name(value))))
+                found.append(
+                    target(_substituted(value, self._alias, values), item["ResTarget"].get("name", column_name(value)))
+                )
         return found
 
     # ---- UPDATE ----------------------------------------------------------------------------------
 
-    def _assignments(self) -> Iterator[tuple[str, Node]]:
-        by_name = {column.name: column for column in self.columns}
-        for item in self.node["targetList"]:
-            given = item["ResTarget"]
-            if "indirection" in given:
-                raise unsupported("assigning to a part of a column where the table has rules")
-            column = by_name.get(given["name"])
-            if column is None:
-                message = f'column "{given["name"]}" of relation "{self.relation.name}" does not exist'
-                raise QueryError(message, "42703")
-            yield column.name, self._value(_part(given["val"]), column)
+    def _assignments(self) -> dict[str, Node]:
+        entries = [item["ResTarget"] for item in self.node["targetList"]]
+        if any("indirection" in entry for entry in entries):
+            raise unsupported("assigning to a part of a column where the table has rules")
+        columns = self._written([entry["name"] for entry in entries])
+        values = [_value(self._catalog, _part(e["val"]), self._named, c) for e, c in zip(entries, columns, strict=True)]
+        return dict(zip(self._below(columns, "UPDATE"), values, strict=True))
+
+    def _written(self, names: Sequence[str]) -> list[Column]:
+        """Columns of the relation that the statement names. Raises: 42703."""
+        by_name = {column.name: column for column in shown_columns(self._named)}
+        for name in names:
+            if name not in by_name:
+                raise QueryError(f'column "{name}" of relation "{self._named.name}" does not exist', "42703")
+        return [by_name[name] for name in names]
+
+    def _below(self, columns: Sequence[Column], verb: str) -> list[str]:
+        return names_below(self._views, self.relation, [column.name for column in columns], verb)
 
     # ---- INSERT ----------------------------------------------------------------------------------
 
@@ -217,33 +266,29 @@ class StatementRows:
         lists = self._values()
         return lists is not None and len(lists) == 1
 
-    def given(self, count: int) -> list[Column]:
-        """The columns that so many values are for."""
-        by_name = {column.name: column for column in self.columns}
-        names = [item["ResTarget"]["name"] for item in self.node.get("cols", [])]
-        for name in names:
-            if name not in by_name:
-                raise QueryError(f'column "{name}" of relation "{self.relation.name}" does not exist', "42703")
-        found = [by_name[name] for name in names] or self.columns[:count]
+    def _given(self, count: int) -> list[str]:
+        """The columns of `new` that so many values are for."""
+        found = self._written([item["ResTarget"]["name"] for item in self.node.get("cols", [])])
+        found = found or shown_columns(self._named)[:count]
         if len(found) < count:
             raise QueryError("INSERT has more expressions than target columns", "42601")
         if len(found) > count:
             raise QueryError("INSERT has more target columns than expressions", "42601")
-        return found
+        return self._below(found, "INSERT")
 
     def _inserted(self) -> Node:
         names = [f"new.{column.name}" for column in self.columns]
         lists = self._values()
         if lists is None:
             source = self.node["selectStmt"]["SelectStmt"]
-            given = self.given(self._width(source))
-            values = {column.name: reference(_SOURCE, column.name) for column in given}
-            inner = subquery(source, _SOURCE, [column.name for column in given])
+            given = self._given(self._width(source))
+            values = {name: reference(_SOURCE, name) for name in given}
+            inner = subquery(source, _SOURCE, given)
             return select([target(value, name) for name, value in zip(names, self._row(values), strict=True)], [inner])
-        rows = []
-        for items in lists:
-            given = self.given(len(items)) if items else []
-            rows.append(self._row({column.name: item for column, item in zip(given, items, strict=True)}))
+        if any(len(items) != len(lists[0]) for items in lists):
+            raise QueryError("VALUES lists must all be the same length", "42601")
+        given = self._given(len(lists[0])) if lists[0] else []
+        rows = [self._row(dict(zip(given, items, strict=True))) for items in lists]
         if len(rows) == 1:
             return select([target(value, name) for name, value in zip(names, rows[0], strict=True)], [])
         listed: Node = {"valuesLists": [{"List": {"items": row}} for row in rows]}
@@ -252,10 +297,7 @@ class StatementRows:
         return select([star], [subquery(listed, _SOURCE, names)])
 
     def _row(self, values: dict[str, Node]) -> list[Node]:
-        return [
-            self._value(values[column.name], column) if column.name in values else self._default(column)
-            for column in self.columns
-        ]
+        return [_value(self._catalog, values.get(column.name), self.relation, column) for column in self.columns]
 
 
 def _part(value: Node) -> Node:
@@ -353,18 +395,50 @@ def names_rows(node: Any) -> bool:
     return (bool(fields) and fields[0].get("String", {}).get("sval") == ROWS) or any(map(names_rows, node.values()))
 
 
+def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Node) -> Node:
+    """An INSERT of several rows of VALUES that can be read as a subquery: with types, and with values for DEFAULT."""
+    node = action.get("InsertStmt", {})
+    inner = node.get("selectStmt", {}).get("SelectStmt", {})
+    if len(inner.get("valuesLists", ())) < 2 or "cols" not in node:
+        return action
+    named = catalog.relation(node["relation"].get("schemaname"), node["relation"]["relname"], path)
+    entries = [item["ResTarget"] for item in node["cols"]]
+    rows = [item["List"]["items"] for item in ordinary(inner["valuesLists"])]
+    if not isinstance(named, Table | View) or any(len(row) != len(entries) for row in rows):
+        return action  # the binder says what is wrong
+    known = {column.name for column in shown_columns(named)}
+    if any("indirection" in entry or entry["name"] not in known for entry in entries):
+        return action
+    *above, bottom = changed_relations(catalog, named, INSERT)
+    views = [view for view in above if isinstance(view, View)]
+    columns = {column.name: column for column in with_view_defaults(views, bottom)}
+    names = names_below(views, bottom, [entry["name"] for entry in entries], "INSERT")
+    kept = [place for place in range(len(entries)) if any("SetToDefault" not in row[place] for row in rows)] or [0]
+    lists = [[_value(catalog, row[place], bottom, columns[names[place]]) for place in kept] for row in rows]
+    values = {**inner, "valuesLists": [{"List": {"items": row}} for row in lists]}
+    return {"InsertStmt": {**node, "cols": [node["cols"][p] for p in kept], "selectStmt": {"SelectStmt": values}}}
+
+
+def _lateral(item: Node) -> Node:
+    """A FROM item whose subqueries may use `old` and `new`."""
+    if "JoinExpr" in item:
+        join = item["JoinExpr"]
+        sides = {side: _lateral(join[side]) for side in ("larg", "rarg")}
+        return item if all(sides[side] is join[side] for side in sides) else {"JoinExpr": {**join, **sides}}
+    if "RangeSubselect" in item and names_rows(item):
+        return {"RangeSubselect": {**item["RangeSubselect"], "lateral": True}}
+    return item
+
+
 def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> Node:
     """An action carried out for the rows, those for which the conditions hold; None: once."""
     ((kind, node),) = action.items()
-    source = [] if rows is None else [subquery(rows, ROWS)]
+    source = [] if rows is None else [{"RangeSubselect": {**subquery(rows, ROWS)["RangeSubselect"], "qualified": True}}]
     if kind == "NotifyStmt" or (not source and not conditions):
         return action
-    if kind == "SelectStmt":
-        return {kind: _with_conditions({**node, "fromClause": [*source, *node.get("fromClause", [])]}, conditions)}
-    if kind == "UpdateStmt":
-        return {kind: _with_conditions({**node, "fromClause": [*node.get("fromClause", []), *source]}, conditions)}
-    if kind == "DeleteStmt":
-        return {kind: _with_conditions({**node, "usingClause": [*node.get("usingClause", []), *source]}, conditions)}
+    if kind != "InsertStmt":
+        clause = "usingClause" if kind == "DeleteStmt" else "fromClause"
+        return {kind: _with_conditions({**node, clause: [*source, *map(_lateral, node.get(clause, []))]}, conditions)}
     inner = node["selectStmt"]["SelectStmt"]
     lists = inner.get("valuesLists", [])
     if "cols" in node and len(lists) == 1 and inner.keys() <= {"valuesLists", "limitOption", "op"}:
@@ -391,12 +465,11 @@ def with_names(action: Node) -> Node:
     }
 
 
-def without_rules(node: Node) -> Node:
-    """A statement that is carried out without the rules of its relation."""
+def without_rules(node: Node, relation: Table | View) -> Node:
+    """A statement for which the rules of this relation have been applied."""
     ((kind, inner),) = node.items()
-    if kind not in ("InsertStmt", "UpdateStmt", "DeleteStmt"):
-        return node
-    return {kind: {**inner, "relation": {**inner["relation"], "unruled": True}}}
+    named = inner["relation"]
+    return {kind: {**inner, "relation": {**named, "ruled": (*named.get("ruled", ()), relation.id)}}}
 
 
 # ---- finding rules -------------------------------------------------------------------------------

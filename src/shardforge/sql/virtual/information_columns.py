@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from shardforge.sql.bind.view_targets import updatable_columns
+from shardforge.sql.bind.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.definitions import Definitions, columns_in
@@ -31,12 +31,11 @@ def columns(ctx: VirtualContext) -> Iterator[Record]:
         if not isinstance(relation, (Table, View)) or (isinstance(relation, Table) and relation.query is not None):
             continue
         schema = schema_name(ctx, relation.schema_id)
-        updatable = updatable_columns(ctx.snapshot, relation) if isinstance(relation, View) else []
         for column in relation.columns:
             if not column.dropped and not column.hidden:
                 sequence = owned.get((relation.id, column.id))
                 record = _column(ctx, database, schema, relation.name, relation, column, sequence, definitions)
-                if updatable and updatable[column.id - 1]:
+                if {"u", "d"} <= writable_events(ctx.snapshot, relation, [column.name]):
                     record["is_updatable"] = "YES"
                 yield record
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.bind.view_targets import is_updatable
+from shardforge.sql.bind.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.relations import VirtualContext
@@ -67,7 +67,7 @@ def tables(ctx: VirtualContext) -> Iterator[Record]:
                 "table_schema": schema_name(ctx, relation.schema_id),
                 "table_name": relation.name,
                 "table_type": kind,
-                "is_insertable_into": yes_no(isinstance(relation, Table) or is_updatable(ctx.snapshot, relation)),
+                "is_insertable_into": yes_no("i" in writable_events(ctx.snapshot, relation)),
                 "is_typed": "NO",
                 "commit_action": "PRESERVE" if temporary and is_table else None,
             }
@@ -77,15 +77,15 @@ def tables(ctx: VirtualContext) -> Iterator[Record]:
 def views(ctx: VirtualContext) -> Iterator[Record]:
     """Views, and whether they can be written through."""
     for view in ctx.snapshot.views():
-        updatable = yes_no(is_updatable(ctx.snapshot, view))
+        events = writable_events(ctx.snapshot, view)
         yield {
             "table_catalog": ctx.snapshot.database.name,
             "table_schema": schema_name(ctx, view.schema_id),
             "table_name": view.name,
             "view_definition": view_text(reader_of(ctx), view, Style()),
             "check_option": view.check_option.upper() or "NONE",
-            "is_updatable": updatable,
-            "is_insertable_into": updatable,
+            "is_updatable": yes_no({"u", "d"} <= events),
+            "is_insertable_into": yes_no("i" in events),
             "is_trigger_updatable": yes_no(view.fires_instead("u")),
             "is_trigger_deletable": yes_no(view.fires_instead("d")),
             "is_trigger_insertable_into": yes_no(view.fires_instead("i")),

@@ -1,0 +1,223 @@
+"""Which views can be written through, and which column below each of their columns stands for. PURE.
+
+A view can be written through when it shows rows of one table, or of another such view, one for one.
+Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (view_query_is_auto_updatable, relation_is_updatable).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql import pgdata
+from shardforge.sql.bind.scope import Node
+from shardforge.sql.catalog.descriptors import Column, Table, View
+from shardforge.sql.catalog.rules import Rule, enabled
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse.statements import parse_query
+
+_DOING: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
+_HINT_WORD: Final = {"INSERT": "inserting into", "UPDATE": "updating", "DELETE": "deleting from"}
+_ONE_RELATION: Final = "Views that do not select from a single table or view are not automatically updatable."
+
+
+def select_of(view: View) -> Node:
+    """The view's query."""
+    select: Node = parse_query(view.query)["SelectStmt"]
+    return select
+
+
+def shown_columns(relation: Table | View) -> list[Column]:
+    """The columns that `*` stands for."""
+    return [column for column in relation.columns if not column.dropped and not column.hidden]
+
+
+def relation_below(catalog: CatalogSnapshot, view: View) -> Table | View | None:
+    """The relation whose rows a view shows one for one; None when there is none."""
+    select = select_of(view)
+    if reason_against(select):
+        return None
+    source = select["fromClause"][0]["RangeVar"]
+    found = catalog.relation(source.get("schemaname"), source["relname"], view.search_path)
+    return found if isinstance(found, View) or (isinstance(found, Table) and found.query is None) else None
+
+
+def written_below(catalog: CatalogSnapshot, view: View, verb: str) -> Table | View:
+    """The relation that a statement on the view changes. Raises: 55000."""
+    below = relation_below(catalog, view)
+    if below is None:
+        raise refusal(view, verb, reason_against(select_of(view)) or _ONE_RELATION)
+    if verb != "DELETE" and not sources(view, below):
+        raise refusal(view, verb, "Views that have no updatable columns are not automatically updatable.")
+    return below
+
+
+def refusal(view: View, verb: str, reason: str) -> QueryError:
+    """The error for a view that cannot be written through."""
+    return QueryError(
+        f'cannot {_DOING[verb]} view "{view.name}"',
+        "55000",
+        detail=reason,
+        hint=f"To enable {_HINT_WORD[verb]} the view, provide an INSTEAD OF {verb} trigger or an unconditional"
+        f" ON {verb} DO INSTEAD rule.",
+    )
+
+
+_CLAUSES: Final = (
+    ("distinctClause", "Views containing DISTINCT are not automatically updatable."),
+    ("groupClause", "Views containing GROUP BY are not automatically updatable."),
+    ("havingClause", "Views containing HAVING are not automatically updatable."),
+    ("larg", "Views containing UNION, INTERSECT, or EXCEPT are not automatically updatable."),
+    ("withClause", "Views containing WITH are not automatically updatable."),
+    ("limitCount", "Views containing LIMIT or OFFSET are not automatically updatable."),
+    ("limitOffset", "Views containing LIMIT or OFFSET are not automatically updatable."),
+)
+
+
+def reason_against(select: Node) -> str:
+    """Why a view with this query cannot be written through; \'\' when it can."""
+    for clause, reason in _CLAUSES:
+        if clause in select:
+            return reason
+    kinds = {kind for item in select.get("targetList", []) for kind in _kinds_called(item)}
+    for kind, reason in (
+        ("a", "Views that return aggregate functions are not automatically updatable."),
+        ("w", "Views that return window functions are not automatically updatable."),
+        ("s", "Views that return set-returning functions are not automatically updatable."),
+    ):
+        if kind in kinds:
+            return reason
+    sources = select.get("fromClause", [])
+    return "" if len(sources) == 1 and "RangeVar" in sources[0] else _ONE_RELATION
+
+
+def _kinds_called(node: Any) -> set[str]:
+    """The kinds of functions that an expression calls, subqueries left out: a aggregate, w window, s of sets."""
+    if isinstance(node, list):
+        return {kind for item in node for kind in _kinds_called(item)}
+    if not isinstance(node, dict) or "SubLink" in node:
+        return set()
+    found = {kind for value in node.values() for kind in _kinds_called(value)}
+    call = node.get("FuncCall")
+    if call is not None:
+        rows = pgdata.procs_named(call["funcname"][-1]["String"]["sval"])
+        if "over" in call:
+            found.add("w")
+        elif rows:
+            found.add("s" if rows[0].proretset else rows[0].prokind)
+    return found
+
+
+def writable_events(
+    catalog: CatalogSnapshot, relation: Table | View, columns: Collection[str] | None = None, *, triggers: bool = False
+) -> set[str]:
+    """Which of 'i' INSERT, 'u' UPDATE and 'd' DELETE a relation takes: by itself, by rules, or by `triggers` too.
+
+    `columns`: one of these has to be written; None: any.
+    """
+    if isinstance(relation, Table):
+        return set() if relation.query is not None else set("iud")
+    events = {rule.event for rule in relation.rules if rule.replaces}
+    events |= {event for event in "iud" if triggers and relation.fires_instead(event)}
+    below = relation_below(catalog, relation)
+    if below is None:
+        return events
+    plain = [source for name, source in sources(relation, below).items() if columns is None or name in columns]
+    return events | (set("iud" if plain else "d") & writable_events(catalog, below, plain, triggers=triggers))
+
+
+class Ruled(NamedTuple):
+    """The rules that hold for a statement, their relation, and the views above it through which it is named."""
+
+    relation: Table | View
+    event: str
+    rules: list[Rule]
+    views: tuple[View, ...]
+    """The outermost first."""
+
+
+def changed_relations(catalog: CatalogSnapshot, named: Table | View, event: str) -> Iterator[Table | View]:
+    """A statement's relation, and each one below it that the change is passed on to."""
+    relation: Table | View | None = named
+    while relation is not None:
+        yield relation
+        if isinstance(relation, Table) or relation.fires_instead(event):
+            return
+        relation = relation_below(catalog, relation)
+
+
+def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: str, *, replica: bool) -> Ruled | None:
+    """The first rules on the way down from the RangeVar `node` that are still to be applied.
+
+    The node's `ruled` has the oids of the relations whose rules were applied. With `unruled` none hold, as for COPY.
+    """
+    views: list[View] = []
+    for relation in () if "unruled" in node else changed_relations(catalog, named, event):
+        rules = [] if relation.id in node.get("ruled", ()) else enabled(relation.rules, event, replica=replica)
+        if rules:
+            return Ruled(relation, event, rules, tuple(views))
+        if isinstance(relation, View):
+            views.append(relation)
+    return None
+
+
+# ---- names ---------------------------------------------------------------------------------------
+
+
+def source_names(select: Node, columns: list[str]) -> tuple[str, list[str]]:
+    """(name of the relation, names of its columns) in the view's query."""
+    source = select["fromClause"][0]["RangeVar"]
+    alias = source.get("alias", {})
+    given = [item["String"]["sval"] for item in alias.get("colnames", [])]
+    return alias.get("aliasname", source["relname"]), [*given, *columns[len(given) :]]
+
+
+def plain_name(node: Node) -> str | None:
+    """The column that an entry of the view's select list is, if it is nothing else."""
+    fields = node["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [])
+    return fields[-1]["String"]["sval"] if fields and all("String" in field for field in fields) else None
+
+
+def sources(view: View, below: Table | View) -> dict[str, str]:
+    """For each column of the view that is a plain column of the relation below, the name that it has there."""
+    select, own = select_of(view), [column.name for column in shown_columns(below)]
+    known = dict(zip(source_names(select, own)[1], own, strict=True))
+    pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)
+    return {column.name: known[name] for column, name in pairs if name in known}
+
+
+def names_below(views: Sequence[View], bottom: Table | View, names: Sequence[str], verb: str) -> list[str]:
+    """The columns of `bottom` that a statement writes by these names of the first view. `views`: the outermost first.
+
+    Raises: 0A000 for a column that a view computes, and 42601 for two that are the same below.
+    """
+    asked = len(names)
+    for view, below in zip(views, (*views[1:], bottom), strict=False):
+        known = sources(view, below)
+        if verb == "INSERT":
+            names = [*names, *(c.name for c in view.columns if c.default is not None and c.name not in names)]
+        for column in view.columns:
+            if column.name in names and column.name not in known:
+                raise QueryError(
+                    f'cannot {_DOING[verb]} column "{column.name}" of view "{view.name}"',
+                    "0A000",
+                    detail="View columns that are not columns of their base relation are not updatable.",
+                )
+        by_source: dict[str, str] = {}
+        for name in names:
+            if by_source.setdefault(known[name], name) != name:
+                raise QueryError(f'multiple assignments to same column "{known[name]}"', "42601")
+        names = [known[name] for name in names]
+    return list(names[:asked])
+
+
+def with_view_defaults(views: Sequence[View], bottom: Table | View) -> list[Column]:
+    """The columns of `bottom`, each with the default of the outermost view that has one for it."""
+    defaults: dict[str, str] = {}
+    for view, below in zip(views, (*views[1:], bottom), strict=False):
+        given = {column.name: column.default for column in view.columns if column.default is not None} | defaults
+        defaults = {source: given[name] for name, source in sources(view, below).items() if name in given}
+    return [replace(c, default=defaults[c.name]) if c.name in defaults else c for c in bottom.columns]
