@@ -39,6 +39,10 @@ class Evaluation:
         self.statement_us = self.transaction_us = 0
 
     @property
+    def transaction(self) -> Any:
+        return self.bench.transaction
+
+    @property
     def catalog(self) -> CatalogFunctions:
         bench = self.bench
         return CatalogFunctions(bench.catalog, bench.search_path, self, (bench.store.sequences, bench.sequences))

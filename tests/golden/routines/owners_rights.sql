@@ -223,3 +223,25 @@ create unique index on ids (id)
 insert into box select * from box
 ---
 refresh materialized view concurrently ids
+---
+create function near(int, int) returns bool language sql as 'select true'
+---
+create operator ~=~ (leftarg = int, rightarg = int, function = near)
+---
+create or replace function near(int, int) returns bool language sql as 'select abs($1 - $2) < 2'
+---
+select 1 ~=~ 5
+---
+begin
+---
+create role reader
+---
+grant select (id, tableoid) on box to reader
+---
+set role reader
+---
+select distinct tableoid::regclass, has_column_privilege('box', 'tableoid', 'select') from box
+---
+create table like_box (like box)
+---
+rollback

@@ -213,3 +213,29 @@ alter foreign table if exists absent rename a to b
 alter foreign table if exists absent add column a int
 ---
 alter foreign table tagged rename to other
+---
+create table tree (k int primary key) partition by range (k)
+---
+create table branch (k int not null) partition by range (k)
+---
+create table leaf partition of branch for values from (0) to (5)
+---
+alter table tree attach partition branch for values from (0) to (10)
+---
+select indexrelid::regclass::text, indisvalid from pg_index where indrelid in ('branch'::regclass, 'leaf'::regclass) order by 1
+---
+alter table tree attach partition branch for values from (0) to (10)
+---
+create schema elsewhere
+---
+create table elsewhere.branch partition of tree for values from (5) to (20)
+---
+alter index tree attach partition branch
+---
+create table constant (id int, code int generated always as ('5') stored, nothing int generated always as (null) stored)
+---
+insert into constant values (1) returning *
+---
+drop operator class if exists absent using nowhere
+---
+create schema if not exists filled create table inside (id int)

@@ -226,7 +226,8 @@ class Access:
     def _has_columns(self, found: Table | View, need: Need) -> bool:
         if not found.column_acls or need.right not in COLUMN_RIGHTS:
             return False
-        live = (column.id for column in found.columns if not column.dropped)  # older versions kept their rights
+        # Older versions kept the rights on dropped columns.
+        live = found.column_acls.keys() - {column.id for column in found.columns if column.dropped}
         having = {attnum for attnum in live if need.right in column_rights(found, attnum, self.roles)}
         return need.columns <= having if need.columns else bool(having)
 

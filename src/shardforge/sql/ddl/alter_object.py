@@ -36,6 +36,7 @@ from shardforge.sql.ddl.names import (
     refuse_kind,
     schema_of,
     shown,
+    sql_words,
     strings,
     system_catalog,
 )
@@ -152,7 +153,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
         elif found is not None:
             await _rename_relation(ddl, found, name)
     else:
-        raise unsupported(f"ALTER {kind.removeprefix('OBJECT_')} RENAME")
+        raise unsupported(f"ALTER {sql_words(kind)} RENAME")
     return _TAG[kind]
 
 
@@ -271,7 +272,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         await move_object(ddl, strings(node["object"]["List"]["items"]), NAMED[kind], node["newschema"])
         return _TAG[kind]
     if kind not in _KIND:
-        raise unsupported(f"ALTER {kind.removeprefix('OBJECT_')} SET SCHEMA")
+        raise unsupported(f"ALTER {sql_words(kind)} SET SCHEMA")
     found = find_altered(ddl, node, kind)
     if found is None:
         return _TAG[kind]
@@ -329,5 +330,5 @@ async def alter_owner(ddl: Ddl, node: Node) -> str:
     elif kind == "OBJECT_OPERATOR":
         await own_operator(ddl, node["object"]["ObjectWithArgs"], owner.id)
     else:
-        raise unsupported(f"ALTER {kind.removeprefix('OBJECT_')} OWNER TO")
+        raise unsupported(f"ALTER {sql_words(kind)} OWNER TO")
     return _TAG[kind]

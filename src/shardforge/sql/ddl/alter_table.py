@@ -30,7 +30,7 @@ from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.drop_constraint import drop_constraint
 from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.inherited_changes import add_parent, alter_family, drop_parent
-from shardforge.sql.ddl.names import find, range_var
+from shardforge.sql.ddl.names import find, range_var, refuse_kind, sql_words
 from shardforge.sql.ddl.partition_changes import (
     attach_index,
     attach_partition,
@@ -154,11 +154,13 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
 async def _alter(ddl: Ddl, node: Node) -> str:
     kind = node.get("objtype", "OBJECT_TABLE")
     if kind not in _TAGS:
-        raise unsupported(f"ALTER {kind.removeprefix('OBJECT_').replace('_', ' ')}")
+        raise unsupported(f"ALTER {sql_words(kind)}")
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     found = find_altered(ddl, node, kind)
     if found is None:
         return _TAGS[kind]
+    if kind == "OBJECT_INDEX" and not isinstance(found, IndexRelation):
+        raise refuse_kind(found, "index")
     if not isinstance(found, Table):
         await _other_relation(ddl, found, commands)
         return _TAGS[kind]

@@ -19,7 +19,17 @@ from shardforge.sql.ddl.extensions import comment_on_extension
 from shardforge.sql.ddl.large_objects import comment_on_large_object
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import comment_on_object
-from shardforge.sql.ddl.names import KINDS, WORDS, database_named, is_of_kind, refuse_kind, shown, split_name, strings
+from shardforge.sql.ddl.names import (
+    KINDS,
+    WORDS,
+    database_named,
+    is_of_kind,
+    refuse_kind,
+    shown,
+    split_name,
+    sql_words,
+    strings,
+)
 from shardforge.sql.ddl.policies import comment_on_policy
 from shardforge.sql.ddl.routines import comment_on_routine
 from shardforge.sql.ddl.rules import comment_on_rule
@@ -78,7 +88,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
     elif kind in NAMED:
         await comment_on_object(ddl, strings(target["List"]["items"]), NAMED[kind], text)
     else:
-        raise unsupported(f"COMMENT ON {kind.removeprefix('OBJECT_').replace('_', ' ')}")
+        raise unsupported(f"COMMENT ON {sql_words(kind)}")
     return "COMMENT"
 
 

@@ -11,7 +11,8 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import strings
+from shardforge.sql.ddl.create_index import check_method
+from shardforge.sql.ddl.names import sql_words, strings
 
 _ABSENT: Final = {
     "OBJECT_ACCESS_METHOD": "access method",
@@ -33,21 +34,24 @@ _PRESENT: Final = frozenset({"btree", "hash", "gin", "gist", "spgist", "brin", "
 
 
 def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
-    """DROP of such a kind: a notice with IF EXISTS. Raises: 42704, 42P01, 0A000, 2BP01."""
+    """DROP of such a kind: a notice with IF EXISTS. Raises: 42704, 0A000, 2BP01."""
     word = _ABSENT.get(kind)
     if word is None:
-        raise unsupported(f"DROP {kind.removeprefix('OBJECT_').replace('_', ' ')}")
+        raise unsupported(f"DROP {sql_words(kind)}")
     for item in node["objects"]:
         names = strings(item["List"]["items"]) if "List" in item else [item["String"]["sval"]]
-        method = f' for access method "{names.pop(0)}"' if kind in ("OBJECT_OPCLASS", "OBJECT_OPFAMILY") else ""
+        method = ""
+        if kind in ("OBJECT_OPCLASS", "OBJECT_OPFAMILY"):
+            check_method(ddl, {"accessMethod": names[0], "indexParams": []})
+            method = f' for access method "{names.pop(0)}"'
         if names[-1] in _PRESENT:
             needs = "it is required by the database system"
             raise QueryError(f"cannot drop {word} {names[-1]} because {needs}", "2BP01")
         text = f'{word} "{".".join(names)}" does not exist{method}'
         if not node.get("missing_ok"):
-            raise QueryError(text, "42P01" if kind == "OBJECT_FOREIGN_TABLE" else "42704")
+            raise QueryError(text, "42704")
         ddl.notice(f"{text}, skipping")
-    return f"DROP {word.upper()}"
+    return f"DROP {sql_words(kind)}"
 
 
 @contextmanager

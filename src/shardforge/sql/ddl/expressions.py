@@ -104,6 +104,11 @@ def counted(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
 
 def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     """The text of a generation expression, assignable to its column."""
+    constant = node.get("A_Const", {})
+    if "sval" in constant or constant.get("isnull"):  # it has no type of its own, and takes the column's
+        return expression_text(
+            bind_default(node, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), {}
+        )
     expression = _bind_node(ddl, table, node, "generated")
     for used in columns_of(expression):
         other = next(c for c in table.columns if c.id == used)

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.ranges import TABLE_OID
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
 from shardforge.sql.catalog.grants import Grant
 from shardforge.sql.catalog.privileges import (
@@ -27,7 +28,7 @@ from shardforge.sql.catalog.privileges import (
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.access_lists import Change, changed
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, strings, system_catalog
+from shardforge.sql.ddl.names import find, missing, sql_words, strings, system_catalog
 from shardforge.sql.ddl.routines import find_routine
 from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.ddl.user_types import own_type_named, type_oid
@@ -70,10 +71,9 @@ async def grant(ddl: Ddl, node: Node) -> str:
 
 def _fixed(node: Node, tag: str) -> str:
     """Languages, which everybody may use; there are no other objects of such kinds."""
-    what = node["objtype"].removeprefix("OBJECT_").replace("_", " ")
     if node["objtype"] == "OBJECT_LANGUAGE" and node.get("is_grant"):
         return tag
-    raise unsupported(f"{tag} on a {what.lower()}")
+    raise unsupported(f"{tag} ON {sql_words(node['objtype']).replace('SERVER', 'FOREIGN SERVER')}")
 
 
 def change_of(ddl: Ddl, node: Node) -> Change:
@@ -212,12 +212,14 @@ def _change_columns(
 ) -> Table | View:
     """The relation with other rights on columns. `whole`: what is revoked on all, in whose name."""
     by_name = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
+    if isinstance(found, Table):
+        by_name["tableoid"] = TABLE_OID
     wanted: dict[int, str] = {}
     if not change.adds:
         wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
     for name, letters in columns.items():
-        if name in SYSTEM_COLUMNS and isinstance(found, Table):
-            continue  # whoever may read a column may read these too
+        if name not in by_name and name in SYSTEM_COLUMNS and isinstance(found, Table):
+            raise unsupported(f'a privilege on system column "{name}"')  # these are made of the other columns
         if name not in by_name:
             raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
         wanted[by_name[name]] = wanted.get(by_name[name], "") + letters

@@ -41,6 +41,29 @@ WORDS: Final = {
 }
 
 
+_SQL_WORDS: Final = {
+    "OBJECT_DOMCONSTRAINT": "CONSTRAINT",
+    "OBJECT_FDW": "FOREIGN DATA WRAPPER",
+    "OBJECT_FOREIGN_SERVER": "SERVER",
+    "OBJECT_LARGEOBJECT": "LARGE OBJECT",
+    "OBJECT_MATVIEW": "MATERIALIZED VIEW",
+    "OBJECT_OPCLASS": "OPERATOR CLASS",
+    "OBJECT_OPFAMILY": "OPERATOR FAMILY",
+    "OBJECT_PARAMETER_ACL": "PARAMETER",
+    "OBJECT_STATISTIC_EXT": "STATISTICS",
+    "OBJECT_TABCONSTRAINT": "CONSTRAINT",
+    "OBJECT_TSCONFIGURATION": "TEXT SEARCH CONFIGURATION",
+    "OBJECT_TSDICTIONARY": "TEXT SEARCH DICTIONARY",
+    "OBJECT_TSPARSER": "TEXT SEARCH PARSER",
+    "OBJECT_TSTEMPLATE": "TEXT SEARCH TEMPLATE",
+}
+
+
+def sql_words(kind: str) -> str:
+    """What statements call a kind of object that the parser calls `OBJECT_...`."""
+    return _SQL_WORDS.get(kind) or kind.removeprefix("OBJECT_").replace("_", " ")
+
+
 def is_of_kind(found: Relation, kind: str) -> bool:
     """Whether DROP or COMMENT of that kind means the relation."""
     materialized = isinstance(found, Table) and found.query is not None

@@ -95,12 +95,12 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     assert found is not None, "a missing table is an error here"
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(found)
-    bound = await read_bound(ddl, table, found.name, node["bound"])
     partition = await lock_whole(ddl, found)
     if partition.query is not None:
         raise QueryError(f'"{partition.name}" is not a table', "42809")
     if partition.bound is not None:
         raise QueryError(f'"{partition.name}" is already a partition', "42809")
+    bound = await read_bound(ddl, table, partition.name, node["bound"])
     if partition.of_type:
         raise QueryError("cannot attach a typed table as partition", "42809")
     family = partition.inheritance

@@ -129,9 +129,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         bound = PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
     else:
         bound = await _range_bound(ddl, parent, name, node)
-    others = [
-        (part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound and part.name != name
-    ]
+    others = [(part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound]
     clash = overlapping(partitioning, bound, others)
     if clash is not None and bound.default:
         raise QueryError(f'partition "{name}" conflicts with existing default partition "{clash}"', "42P17")
@@ -334,7 +332,7 @@ async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | Non
             partition = await _with_check(ddl, partition, check, joins=before is None)
     for index in table.indexes:
         if index.name and index.id not in known:
-            partition = await _with_index(ddl, table, partition, index, empty=empty)
+            partition = await _with_index(ddl, table, partition, index, empty=empty, joins=before is None)
     for key in table.foreign_keys:
         if key.oid not in known:
             partition = await _with_foreign_key(ddl, table, partition, key, empty=empty)
@@ -373,12 +371,16 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) 
     return await _put(ddl, replace(partition, checks=(*partition.checks, made)))
 
 
-async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool) -> Table:
+async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
     """The partition with its part of an index: one that it has already, or a new one."""
-    own = _matching_index(ddl, table, partition, index)
+    # As in PostgreSQL, a new index of the table also takes a part that is not valid, and is then not valid either.
+    usable = (
+        own for own in _matching_indexes(table, partition, index) if not joins or is_valid(ddl.catalog, partition, own)
+    )
+    own = next(usable, None)
     if own is None and index.constraint:
         partition = await add_key(ddl, partition, _key_definition(table, index))
-        own = _matching_index(ddl, table, partition, index)
+        own = _matching_indexes(table, partition, index)[-1]
     if own is not None:
         indexes = tuple(replace(own, parent=index.id) if known.id == own.id else known for known in partition.indexes)
         return await _put(ddl, replace(partition, indexes=indexes))
@@ -399,14 +401,15 @@ def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[In
     return columns, tuple(ids[attnum] for attnum in index.include)
 
 
-def _matching_index(ddl: Ddl, table: Table, partition: Table, index: Index) -> Index | None:
-    """An index that the partition has already, and that can become its part of an index of its table."""
-    for own in build.public_indexes(partition):
-        usable = not own.parent and is_valid(ddl.catalog, partition, own)
-        fits = not index.constraint or (own.constraint and own.is_primary_key == index.is_primary_key)
-        if usable and fits and same_definition(table, index, partition, own):
-            return own
-    return None
+def _matching_indexes(table: Table, partition: Table, index: Index) -> list[Index]:
+    """The indexes that the partition has already, and that can become its part of an index of its table."""
+    return [
+        own
+        for own in build.public_indexes(partition)
+        if not own.parent
+        and (not index.constraint or (own.constraint and own.is_primary_key == index.is_primary_key))
+        and same_definition(table, index, partition, own)
+    ]
 
 
 def same_definition(table: Table, index: Index, partition: Table, own: Index) -> bool:

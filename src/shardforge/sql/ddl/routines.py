@@ -271,6 +271,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         routine = replace(
             routine, id=old.id, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version + 1
         )
+        routine = replace(routine, operators=old.operators, casts=old.casts)
     else:
         routine = replace(routine, id=await ddl.new_oid())
     if ddl.ctx.checks_bodies and routine.aggregate is None:

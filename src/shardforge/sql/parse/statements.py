@@ -31,6 +31,15 @@ _EXPRESSION_PREFIX = "SELECT "
 _TYPE_PREFIX = "SELECT NULL::"
 _AS_OF = re.compile(r"\bas\s+of\s+system\s+time\b", re.IGNORECASE)
 _SHOW_SHARDS = re.compile(r"\s*show\s+shards\s+from\s+(table\b.*?)[\s;]*", re.IGNORECASE | re.DOTALL)
+_GRAMMAR_ERRORS = {
+    "CREATE SCHEMA IF NOT EXISTS cannot include schema elements": "0A000",
+    "MATCH PARTIAL not yet implemented": "0A000",
+    "a column list with SET ": "0A000",
+    "constraints cannot be altered to be NOT VALID": "0A000",
+    "column number must be in range": "22023",
+    "unrecognized partitioning strategy": "22023",
+}
+"""The errors that are no syntax errors, by how their messages begin."""
 _AS_OF_HINT = "SET shardforge.as_of_system_time = '-10s' reads the past; PostgreSQL's grammar knows no AS OF."
 
 
@@ -128,8 +137,13 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
             if _AS_OF.search(text, max(result.position - copies.SMALL, 0), result.position + copies.SMALL)
             else ""
         )
-        raise QueryError(result.message, "42601", position=result.position, hint=hint)
+        raise QueryError(result.message, _sqlstate(result.message), position=result.position, hint=hint)
     return _decode(result).stmts if len(result) <= _SKIMMED_AT_ONCE else _in_windows(result)
+
+
+def _sqlstate(message: str) -> str:
+    """The SQLSTATE of an error of the grammar, which libpg_query does not tell."""
+    return next((sqlstate for start, sqlstate in _GRAMMAR_ERRORS.items() if message.startswith(start)), "42601")
 
 
 def _in_windows(tree: bytes) -> Sequence[_Found]:

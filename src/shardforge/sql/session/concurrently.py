@@ -66,11 +66,14 @@ async def _create_index(session: Session, node: Node) -> str:
     return "CREATE INDEX"
 
 
-async def _drop_index(session: Session, node: Node) -> str:
+async def _drop_index(session: Session, node: Node) -> str | None:
+    """DROP INDEX CONCURRENTLY; None for indexes of temporary tables, which no other session uses."""
     _check_alone(session, "DROP INDEX CONCURRENTLY")
     if node.get("behavior") == "DROP_CASCADE":
         raise QueryError("DROP INDEX CONCURRENTLY does not support CASCADE", "0A000")
     found = dropped_indexes(Ddl(begin_ddl(session)), node)
+    if found and all(index.table.temporary_session for index in found):
+        return None
     for index in found:
         if index.table.partitioning is not None:
             raise QueryError(f'cannot drop partitioned index "{index.name}" concurrently', "0A000")

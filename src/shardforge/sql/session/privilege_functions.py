@@ -12,6 +12,7 @@ from shardforge import copies
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.ranges import TABLE_OID
 from shardforge.sql.bind.regtypes import lookup_reg_literal
 from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.bind.scope import Shared
@@ -20,6 +21,7 @@ from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.privileges import Securable, column_rights, options_of, rights_of
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.types import oids
 
 if TYPE_CHECKING:
@@ -128,6 +130,10 @@ def _columns(found: Securable, kind: str, column: str | int | None) -> Iterable[
         return live.values()
     if isinstance(column, int):
         return (column,) if column in live.values() else None
+    if column in SYSTEM_COLUMNS:
+        return (TABLE_OID,) if column == "tableoid" else ()
+    if any(c.dropped and c.name == column for c in found.columns):
+        return None
     if column not in live:
         raise QueryError(f'column "{column}" of relation "{found.name}" does not exist', "42703")
     return (live[column],)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import TransactionError
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.names import sql_words
 
 if TYPE_CHECKING:
     from shardforge.sql.session.prepared import Prepared
@@ -91,4 +92,4 @@ def command_name(statement: Mapping[str, Node]) -> str:
     kind = node[field]
     if kind in ("OBJECT_COLUMN", "OBJECT_TABCONSTRAINT"):
         kind = node.get("relationType", "OBJECT_TABLE")
-    return f"{verb} {kind.removeprefix('OBJECT_').replace('_', ' ')}"
+    return f"{verb} {sql_words(kind)}"

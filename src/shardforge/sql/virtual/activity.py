@@ -21,8 +21,8 @@ _MODES = {
     7: "ExclusiveLock",
     8: "AccessExclusiveLock",
 }
-_ROW_MODES = ("AccessShareLock", "RowShareLock", "ExclusiveLock", "AccessExclusiveLock")
-"""The table-lock modes by which PostgreSQL's tupleLockExtraInfo calls the four strengths, weakest first."""
+_ROW_MODES = ("AccessShareLock", "RowShareLock", "ExclusiveLock", "AccessExclusiveLock", "AccessExclusiveLock")
+"""The table-lock modes by which PostgreSQL's tupleLockExtraInfo calls the strengths, weakest first."""
 
 
 @rows_of("pg_stat_activity")
