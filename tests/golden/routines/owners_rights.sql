@@ -236,6 +236,8 @@ begin
 ---
 create role reader
 ---
+grant create on schema public to reader
+---
 grant select (id, tableoid) on box to reader
 ---
 set role reader
