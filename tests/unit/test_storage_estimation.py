@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from shardforge.storage import mvcc
-from shardforge.storage.estimation import COUNTED_MAX, bytes_of_span, cuts_of_span
+from shardforge.storage.estimation import COUNTED_MAX, Owns, amount_of, cuts_of_span
 from shardforge.storage.memory import MemoryEngine
 
 ROWS = 30_000
@@ -26,6 +26,10 @@ def stored(numbers: list[int], versions: int = 1, width: int = 4) -> tuple[Memor
             pairs[key] = value
             size += len(key) + len(value)
     return MemoryEngine(pairs), size
+
+
+def bytes_of_span(engine: MemoryEngine, start: bytes, end: bytes, owns: Owns = None) -> int:
+    return amount_of([(engine, start, end, owns)]).bytes
 
 
 def test_few_versions_are_counted() -> None:
@@ -66,11 +70,26 @@ def test_a_span_is_cut_into_equal_parts(numbers: list[int], versions: int) -> No
 
 @pytest.mark.parametrize("heaps", [3, 20, 200, 3000])
 def test_keys_of_two_columns_are_estimated(heaps: int) -> None:
-    """For each value of the first column those of the second lie side by side, and nothing is between: where a heap
-    ends is found only roughly."""
+    """For each value of the first column those of the second lie side by side, and nothing is between."""
     numbers = [heap << 72 | number for heap in range(heaps) for number in range(ROWS // heaps)]
     engine, size = stored(numbers, width=17)
-    assert size / 3 < bytes_of_span(engine, b"r2", b"r3") < size * 3
+    assert size / 1.5 < bytes_of_span(engine, b"r2", b"r3") < size * 1.5
+
+
+@pytest.mark.parametrize("form", [b"user%d", b"%x@example.org"])
+def test_texts_are_estimated(form: bytes) -> None:
+    """They use few values of each byte."""
+    engine = MemoryEngine(dict(mvcc.put_version(b"r2" + form % number + b"\0", 1, b"x") for number in range(ROWS)))
+    assert amount_of([(engine, b"r2", b"r3", None)]).rows == pytest.approx(ROWS, rel=0.3)
+
+
+@pytest.mark.parametrize(("rows", "changed", "versions"), [(1000, 1, 50), (ROWS, 1, 5000), (1000, 1000, 30)])
+def test_rows_with_many_versions_count_once(rows: int, changed: int, versions: int) -> None:
+    engine, _ = stored(list(range(rows)))
+    keys = [b"r2" + number.to_bytes(4) for number in range(changed)]
+    engine.write([mvcc.put_version(key, version, b"x") for key in keys for version in range(2, versions + 2)])
+    found = amount_of([(engine, b"r2", b"r3", None)])
+    assert (found.rows, found.versions) == pytest.approx((rows, rows + changed * versions), rel=0.2)
 
 
 def test_what_belongs_to_others_does_not_count() -> None:

@@ -1,165 +1,165 @@
-"""How many rows a span of keys has, and bytes: counted if they are few, else estimated from short runs of them.
+"""How many rows a span of keys has, and bytes: counted if they are few, else estimated from a sample.
 
-A run tells how densely keys lie where it ends. The stretch behind it is taken to be as dense, and the stretches that
-hold the most by that guess are halved and looked at again. Where that cannot be, as keys lie in heaps, the end of the
-heap is looked for in ever longer steps. PURE.
+The keys form a binary trie: a stretch of them is divided at the first bit in which its first and its last key differ.
+That follows the keys wherever they lie, in heaps or far apart. A stretch of few pairs is read. Of the others only some
+are divided further at each level, evenly spread, and each of these stands for its neighbours too.
+PURE. Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from heapq import heappop, heappush
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from math import isqrt
-from typing import Final
+from typing import Final, NamedTuple
 
-from shardforge.storage.engine import Pair, Reader
-from shardforge.turns import breathe
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Pair
+from shardforge.storage.large_values import is_stub, stub_of
+from shardforge.turns import ROWS, breathe
 
-COUNTED_MAX: Final = 500
-"""A span of so many versions is counted."""
-_RUN: Final = 32
-_RUNS_MAX: Final = 64
-_RUNS_IN_HEAPS_MAX: Final = 256
-_SPARSE: Final = 1 << 16
-"""A stretch so many times as long as the run before it is hardly as dense: keys of two columns lie in heaps."""
-_DIGITS: Final = 12
-"""Bytes of a key, after what all keys of the span begin with, that tell its place."""
+COUNTED_MAX: Final = 4000
+"""A span of so many versions is counted, unless they are more than a megabyte."""
+_RUN: Final = 9
+"""A stretch of so many pairs is read. With one more, that is two chunks of the engine's scans."""
+_WIDTH: Final = 64
+"""So many stretches are divided at each level: a million rows take a tenth of a second."""
+_WIDTH_MIN: Final = 4
+_PAIR_BYTES: Final = 2000
+"""Where pairs are larger, the sample is smaller."""
+_GUESS_MAX: Final = 1 << 16
+_VERSIONS_MAX: Final = 50_000
+"""No more versions of single rows are counted in one span."""
+_RARE: Final = 4
+"""Rows with many versions stand only for themselves, unless the sample has more of them."""
 _SUFFIX: Final = 8
 """Bytes of a version's key behind the row's."""
 
 
 Owns = Callable[[bytes], bool] | None
 """Which keys count, where others lie between them; None: all do."""
-_Measure = Callable[[list[Pair]], int]
+Part = tuple[Engine, bytes, bytes, Owns]
+"""A span of keys in an engine."""
 
 
-def bytes_of_span(engine: Reader, start: bytes, end: bytes, owns: Owns = None) -> int:
-    """About how many bytes the keys and values of [start, end) take, old versions included."""
+class Amount(NamedTuple):
+    """What a span holds. Versions and bytes include those of deleted and changed rows."""
 
-    def measure(pairs: list[Pair]) -> int:
-        return sum(len(key) + len(value) for key, value in pairs if owns is None or owns(key[1:]))
-
-    return _measured(engine, start, end, measure)
-
-
-def rows_of_span(engine: Reader, start: bytes, end: bytes, owns: Owns = None) -> int:
-    """About how many rows [start, end) has."""
-
-    def live(pairs: list[Pair]) -> int:
-        found, before = 0, b""
-        for key, _ in pairs:
-            row = key[:-_SUFFIX]
-            if row != before and key[-1] & 1 and (owns is None or owns(key[1:])):  # not a tombstone
-                found += 1
-            before = row
-        return found
-
-    return _measured(engine, start, end, live)
+    rows: int
+    versions: int
+    bytes: int
 
 
-def versions_of_span(engine: Reader, start: bytes, end: bytes, owns: Owns = None) -> int:
-    """About how many versions the rows of [start, end) have."""
+class _Stretch(NamedTuple):
+    """Neighbouring pairs, and for how many such stretches they stand."""
 
-    def versions(pairs: list[Pair]) -> int:
-        return len(pairs) if owns is None else sum(owns(key[1:]) for key, _ in pairs)
+    start: bytes
+    end: bytes
+    weight: float
+    guess: float = 1.0
 
-    return _measured(engine, start, end, versions)
+
+class _Sample(NamedTuple):
+    """A stretch that was read."""
+
+    first: bytes
+    amount: Amount
+    weight: float
 
 
-def cuts_of_span(engine: Reader, start: bytes, end: bytes, parts: int) -> list[bytes]:
+def amount_of(parts: Sequence[Part], *, rough: bool = False) -> Amount:
+    """About how much some spans hold together. The errors of many spans cancel out, so each gets a smaller sample.
+
+    `rough`: from the smallest sample, which takes a few milliseconds.
+    """
+    width = _WIDTH_MIN if rough else round(_WIDTH / math.sqrt(len(parts) or 1))
+    samples = [sample for part in parts for sample in _samples(*part, width)]
+    return Amount(*(round(sum(one.amount[kind] * one.weight for one in samples)) for kind in range(3)))
+
+
+def cuts_of_span(engine: Engine, start: bytes, end: bytes, parts: int) -> list[bytes]:
     """Keys that cut [start, end) into about equal parts; none where it holds little."""
-    found = _counted(engine, start, end)
-    return found.cuts(parts) if isinstance(found, _Estimate) else []
+    samples = sorted(_samples(engine, start, end, None, _WIDTH // 2))
+    total, before = sum(one.amount.versions * one.weight for one in samples), 0.0
+    found: list[bytes] = []
+    for one in samples:
+        if before and len(found) + 1 < parts and before >= total * (len(found) + 1) / parts:
+            found.append(one.first[1:-_SUFFIX])
+        before += one.amount.versions * one.weight
+    return found
 
 
-def _measured(engine: Reader, start: bytes, end: bytes, measure: _Measure) -> int:
-    found = _counted(engine, start, end, measure)
-    return found.total() if isinstance(found, _Estimate) else measure(found)
-
-
-def _counted(engine: Reader, start: bytes, end: bytes, measure: _Measure = len) -> list[Pair] | _Estimate:
-    """All pairs of the span if they are few."""
-    start, end = b"v" + start, b"v" + end
-    first = list(islice(engine.scan(start, end), COUNTED_MAX + 1))
-    if len(first) <= COUNTED_MAX:
-        return first
-    [(last, _)] = islice(engine.scan(start, end, reverse=True), 1)
-    return _Estimate(engine, first[0][0], last, measure)
-
-
-def _is_dense(low: int, high: int, run: int) -> bool:
-    return high - low < run * _SPARSE
-
-
-class _Estimate:
-    """Of the pairs from `first` to `last`, as places on a line."""
-
-    def __init__(self, engine: Reader, first: bytes, last: bytes, measure: _Measure) -> None:
-        self._engine = engine
-        self._measure = measure
-        self._end = last + b"\x00"
-        same = next((at for at, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), len(last))
-        self._prefix = last[:same]
-        self._low, self._high = self._place(first), self._place(last) + 1
-
-    def _place(self, key: bytes) -> int:
-        digits = key[len(self._prefix) : max(len(self._prefix), len(key) - _SUFFIX)][:_DIGITS]
-        return int.from_bytes(digits.ljust(_DIGITS, b"\x00"), "big")
-
-    def total(self) -> int:
-        """The sum over all stretches."""
-        return int(sum(size for _, _, size in self._stretches()))
-
-    def _stretches(self) -> list[tuple[int, int, float]]:
-        """(where it begins, where it ends, how much there is, or about) of each, in order."""
-        counted: list[tuple[int, int, float]] = []
-        guessed: list[tuple[float, int, int, int]] = []
-        todo, heaps = [(self._low, self._high)], False
-        while todo or (guessed and len(counted) < (_RUNS_IN_HEAPS_MAX if heaps else _RUNS_MAX)):
-            if not todo:
-                _, low, high, run = heappop(guessed)
-                heaps = heaps or not _is_dense(low, high, run)
-                middle = low + isqrt((high - low) * run) if heaps and high - low > 8 * run else (low + high) // 2
-                todo = [(low, middle), (middle, high)]
+def _amount(pairs: Iterable[Pair], owns: Owns) -> Amount:
+    rows = versions = size = 0
+    before = b""
+    for number, (key, value) in enumerate(pairs, 1):
+        if not number % ROWS:
             breathe()
-            low, high = todo.pop()
-            size, reached, guess, run = self._run(low, high)
-            counted.append((low, reached, size))
-            if guess:
-                heappush(guessed, (-guess, reached, high, run))
-        known = counted + [(low, high, -guess) for guess, low, high, run in guessed if _is_dense(low, high, run)]
-        share = sum(size for _, _, size in known) / max(sum(high - low for low, high, _ in known), 1)
-        others = [(low, high) for _, low, high, run in guessed if not _is_dense(low, high, run)]
-        return sorted([*known, *((low, high, share * (high - low)) for low, high in others)])
+        if owns is None or owns(key[1:]):
+            large = stub_of(value) if is_stub(value) else None
+            rows += key[:-_SUFFIX] != before and key[-1] & 1  # the newest version is no tombstone
+            versions += 1
+            size += len(key) + (len(value) if large is None else large.size)
+            before = key[:-_SUFFIX]
+    return Amount(rows, versions, size)
 
-    def cuts(self, parts: int) -> list[bytes]:
-        """The rows' keys that cut what there is into about equal parts."""
-        stretches = self._stretches()
-        total, before = sum(size for _, _, size in stretches), 0.0
-        found: list[bytes] = []
-        for low, high, size in stretches:
-            while len(found) + 1 < parts and before + size > total * (len(found) + 1) / parts:
-                place = low + int((high - low) * (total * (len(found) + 1) / parts - before) / size)
-                pair = self._engine.first(self._prefix + place.to_bytes(_DIGITS, "big"), self._end)
-                if pair is None:
-                    return found
-                found.append(pair[0][1:-_SUFFIX])
-            before += size
-        return found
 
-    def _run(self, low: int, high: int) -> tuple[int, int, float, int]:
-        """(what was read from `low` on, the place reached, a guess of what is from there to `high`, how far apart it
-        was)."""
-        start = self._prefix + low.to_bytes(_DIGITS, "big")
-        end = min(self._prefix + high.to_bytes(_DIGITS, "big"), self._end)
-        pairs = list(islice(self._engine.scan(start, end), _RUN))
-        size = self._measure(pairs)
-        if len(pairs) < _RUN:
-            return size, high, 0.0, 0
-        middle, reached = self._place(pairs[_RUN // 2][0]), self._place(pairs[-1][0])
-        if reached > middle:
-            density = self._measure(pairs[_RUN // 2 :]) / (reached - middle)
-        else:  # versions of one row
-            density = size / max(reached - self._place(pairs[0][0]), 1)
-        return size, reached + 1, density * max(high - reached - 1, 0), max(reached - middle, 1)
+def _samples(engine: Engine, start: bytes, end: bytes, owns: Owns, width: int) -> list[_Sample]:
+    start, end = mvcc.versions_of(start, end)
+    pairs, more = mvcc.portion(engine.scan_stubs(start, end), COUNTED_MAX + 1)
+    if not more:
+        return [_Sample(start, _amount(pairs, owns), 1.0)]
+    pair_bytes = sum(len(value) for _, value in pairs) // len(pairs)
+    width = max(_WIDTH_MIN, width * _PAIR_BYTES // max(_PAIR_BYTES, pair_bytes))
+    samples: list[_Sample] = []
+    single_rows: list[_Stretch] = []
+    level = [_Stretch(start, end, 1.0)]
+    while level:
+        large: list[_Stretch] = []
+        for stretch in level:
+            breathe()
+            pairs = list(islice(engine.scan_stubs(stretch.start, stretch.end), _RUN + 1))
+            if len(pairs) > _RUN:
+                first, last = (
+                    pairs[0][0],
+                    next(engine.scan_stubs(stretch.start, stretch.end, reverse=True), pairs[-1])[0],
+                )
+                found = _Stretch(first, last + b"\x00", stretch.weight, _guess(first, pairs[-1][0], last))
+                (single_rows if first[:-_SUFFIX] == last[:-_SUFFIX] else large).append(found)
+            elif pairs:
+                samples.append(_Sample(pairs[0][0], _amount(pairs, owns), stretch.weight))
+        level = [half for stretch in _thinned(large, width) for half in _halves(stretch)]
+    for stretch in single_rows:
+        versions = islice(engine.scan_stubs(stretch.start, stretch.end), _VERSIONS_MAX // len(single_rows) + _RUN)
+        weight = stretch.weight if len(single_rows) > _RARE else 1.0
+        samples.append(_Sample(stretch.start, _amount(versions, owns), weight))
+    return samples
+
+
+def _guess(first: bytes, near: bytes, last: bytes) -> float:
+    """How large a stretch looks, by how far its first run reaches. Keys lie unevenly, so the root is taken."""
+    length = max(len(first), len(near), len(last))
+    low, middle, high = (int.from_bytes(key[:-_SUFFIX].ljust(length, b"\x00")) for key in (first, near, last))
+    return math.sqrt(max(1, min(_GUESS_MAX, (high - low) // (middle - low)))) if middle > low else 1.0
+
+
+def _thinned(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
+    """About so many of the stretches, which stand for all. Those that look large are more likely among them."""
+    step = sum(stretch.weight * stretch.guess for stretch in stretches) / width if len(stretches) > width else 0.0
+    owed = step / 2
+    for stretch in stretches:
+        share = stretch.weight * stretch.guess
+        if share >= step:
+            yield stretch
+        elif (owed := owed + share) >= step:
+            owed -= step
+            yield stretch._replace(weight=step / stretch.guess)
+
+
+def _halves(stretch: _Stretch) -> tuple[_Stretch, _Stretch]:
+    """A stretch of several rows, divided at the first bit in which its first and its last key differ."""
+    first, last = stretch.start, stretch.end
+    at = next(at for at, (low, high) in enumerate(zip(first, last, strict=False)) if low != high)
+    below = (first[at] ^ last[at]).bit_length() - 1
+    middle = last[:at] + bytes((last[at] >> below << below,))
+    return stretch._replace(end=middle), stretch._replace(start=middle)

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.bulk import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
-from shardforge.storage.estimation import cuts_of_span, rows_of_span
+from shardforge.storage.estimation import amount_of, cuts_of_span
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.ingest import moment
 from shardforge.txn.participant import Participant
@@ -134,10 +134,10 @@ async def estimated_rows(ddl: Ddl, table: Table, *, enough: int = INFINITY) -> i
     spans, owns, found = space.whole(), space.owner(), 0
     for shard in _shards(ddl, spans) or ():
         for start, end in spans:
-            found += rows_of_span(shard.replica.engine, start, end, owns)
+            found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
             if found >= enough:
                 return found
-            await asyncio.sleep(0)  # a look takes a millisecond
+            await asyncio.sleep(0)  # a look takes some milliseconds
     return None if _shards(ddl, spans) is None else found
 
 

@@ -1,19 +1,24 @@
-"""How many bytes tables, indexes and databases take, by the shards whose replicas are on this node."""
+"""How many bytes tables, indexes and databases take, by the replicas on this node.
+
+Shards without a replica here are taken to be like those with one, in proportion to their sizes.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
+from shardforge.ids import ShardId
 from shardforge.keys import meta_key, prefix_end
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
 from shardforge.storage.engine import Engine
-from shardforge.storage.estimation import Owns, bytes_of_span, rows_of_span, versions_of_span
+from shardforge.storage.estimation import Amount, Owns, Part, amount_of
 from shardforge.turns import breathe
+from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -76,29 +81,41 @@ class Sizes:
 
     def rows(self, table: Table) -> tuple[int, int]:
         """About how many rows a table has, and how many old versions of rows."""
-        parts = list(self._parts(table, table.indexes[0]))
-        rows = sum(rows_of_span(*part) for part in parts)
-        return rows, max(sum(versions_of_span(*part) for part in parts) - rows, 0)
+        found = self._entries(table, table.indexes[0])
+        return found.rows, max(found.versions - found.rows, 0)
 
     def _catalog(self, kind: str, database_id: int) -> int:
         """The descriptors of one kind of objects."""
         start = meta_key("catalog", kind, database_id)
-        return sum(bytes_of_span(*part) for part in self._here(start, prefix_end(start)))
+        return self._amount([(start, prefix_end(start))], None).bytes
 
     def _index(self, table: Table, index: Index) -> int:
-        return sum(bytes_of_span(*part) for part in self._parts(table, index))
+        return self._entries(table, index).bytes
 
-    def _parts(self, table: Table, index: Index) -> Iterator[tuple[Engine, bytes, bytes, Owns]]:
-        """Where the entries of an index are on this node."""
+    def _entries(self, table: Table, index: Index) -> Amount:
         space = IndexSpace(table, index)
-        owner = space.owner()
-        for start, end in space.whole():
-            for engine, low, high in self._here(start, end):
-                yield engine, low, high, owner
+        return self._amount(space.whole(), space.owner())
 
-    def _here(self, start: bytes, end: bytes) -> Iterator[tuple[Engine, bytes, bytes]]:
-        """What is on this node of a span of keys."""
-        for shard, low, high in self._instance.store.coordinator.router.shards_of(start, end):
-            breathe()
-            if shard.local:
-                yield shard.replica.engine, low, high
+    def _amount(self, spans: Iterable[tuple[bytes, bytes]], owns: Owns) -> Amount:
+        store = self._instance.store
+        parts: list[Part] = []
+        sizes: dict[ShardId, int] = {}
+        here: set[ShardId] = set()
+        for start, end in spans:
+            for shard, low, high in store.coordinator.router.shards_of(start, end):
+                breathe()
+                number = shard.replica.id
+                sizes[number] = sizes.get(number) or shard.replica.size_bytes
+                engine = shard.replica.engine if shard.local else self._followed(number)
+                if engine is not None:
+                    here.add(number)
+                    parts.append((engine, low, high, owns))
+        known = sum(sizes[number] for number in here)
+        scale = sum(sizes.values()) / known if known else 1.0
+        return Amount(*(round(figure * scale) for figure in amount_of(parts)))
+
+    def _followed(self, shard: ShardId) -> Engine | None:
+        """The engine of this node's replica of a shard that another node leads."""
+        store = self._instance.store
+        replica = store.host.find(shard) if isinstance(store, Store) else None  # the others have only local shards
+        return replica.engine if replica is not None and replica.is_whole else None
