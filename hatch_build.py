@@ -47,7 +47,9 @@ COMPILED: Final = {
     "sql.remote": "catalog numbers scope service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",
-    "storage": "mvcc newest_cache rocksdb rocksdb_memory rocksdb_snapshot rowcodec wal wal_format wal_index",
+    "storage": (
+        "mvcc newest_cache old_versions rocksdb rocksdb_memory rocksdb_snapshot rowcodec wal wal_format wal_index"
+    ),
     "txn": (
         "commit commit_part coordinator deadlock followed following lease locks oracle participant "
         "replica_store snapshots standby timestamps transaction waits writes"

@@ -19,7 +19,7 @@ from shardforge.storage.large_values import is_stub
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb import RocksEngine
 from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_options import LEVEL0_FILES_MAX
+from shardforge.storage.rocksdb_waits import LEVEL0_FILES_MAX
 from shardforge.storage.sorted_files import plain_pairs
 
 Open = Callable[[Path], Engine]

@@ -5,6 +5,7 @@ split shard, dropped tables, and deleted rows. So a compaction is asked for:
 
     at once       after a split, and when a span was emptied
     by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
+    when idle     after many were removed, as scans have to step over them until then
     at the start  for files in which nothing counts any more, as a stop may have come before one of the others
 """
 
@@ -25,6 +26,8 @@ REST: Final = 4
 """A compaction that found no room, or that a count asked for, is followed by a pause so many times as long."""
 WORTHWHILE_BYTES: Final = 8 << 20
 """Files that are smaller together are compacted only where the disk lacks space."""
+MANY_KEYS: Final = 10_000
+"""A scan takes milliseconds to step over so many removed keys."""
 
 Span = tuple[bytes, bytes]
 
@@ -50,6 +53,7 @@ class Tidying:
         self._compacting = False
         self._rest_until_ns = 0
         self._looked = False
+        self._applied = 0
         self._removed = 0
         self._removed_spans: dict[bytes, Span] = {}
         """The first and the last removed key of each kind."""
@@ -77,11 +81,12 @@ class Tidying:
         if not self._looked:
             self._looked = True
             self.want(await self._blocking.run(self._machine.engine.dead_spans))
+        idle, self._applied = self._applied == self._machine.applied, self._machine.applied
         if not self._removed or self.busy or self._clock.monotonic_ns() < self._rest_until_ns:
             return
         figures = self._machine.statistics()
         much = 2 * self._removed > figures.get("keys_estimate", 0) and figures.get("sst_bytes", 0) > WORTHWHILE_BYTES
-        if much or lacks_space:
+        if much or lacks_space or (idle and self._removed >= MANY_KEYS):
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
             self._removed, self._removed_spans = 0, {}
 

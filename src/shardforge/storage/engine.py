@@ -9,6 +9,7 @@ engine holds some prefix of the batches written, each whole or not at all; and e
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Literal, Protocol, Self
 
@@ -55,6 +56,10 @@ class Reader(Protocol):
         """The pairs of the span in key order, or against it; sees the state at this call."""
         ...
 
+    def pinned(self) -> Reader | None:
+        """A reader of the state at this call, on which a scan can go on from another key; None: there is none."""
+        ...
+
 
 class Outline:
     """An engine as a reader that does not read large values: their stubs stand in their place."""
@@ -66,13 +71,17 @@ class Outline:
         self.first = engine.first_stub
         self.scan = engine.scan_stubs
 
+    def pinned(self) -> None:
+        """A snapshot would read the large values."""
+
 
 class InTurns:
     """An engine as a reader amid whose scans others have their turns, where a value is large."""
 
-    __slots__ = ("first", "get", "scan")
+    __slots__ = ("first", "get", "pinned", "scan")
 
     def __init__(self, engine: Engine) -> None:
+        self.pinned = partial(engine.pinned, breathes=True)
         self.get = engine.get
         self.first = engine.first
         self.scan = engine.scan_in_turns
@@ -88,6 +97,9 @@ class Sparse:
         self.first = engine.first_stub
         self.scan = engine.scan_sparse
 
+    def pinned(self) -> None:
+        """Its scans show no single state."""
+
 
 class Snapshot(Reader, Protocol):
     """The engine's state at one moment; later writes do not show."""
@@ -102,6 +114,10 @@ class Engine(Reader, Protocol):
 
     damage: DamageError | None
     """The first damage that anybody met here, readers of snapshots included."""
+
+    def pinned(self, *, breathes: bool = False) -> Reader | None:
+        """See `Reader`. `breathes`: others have their turns while it reads a large value."""
+        ...
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
         """As `first`, but a value of many megabytes may be a stub (`large_values.is_stub`)."""

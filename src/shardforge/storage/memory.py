@@ -61,6 +61,10 @@ class MemorySnapshot:
                 start = edge + b"\x00"
             size = _SCAN_CHUNK
 
+    def pinned(self) -> MemorySnapshot:
+        """Its state never changes."""
+        return self
+
     def _chunk(self, start: bytes, end: bytes, *, reverse: bool, size: int) -> tuple[list[Pair], bytes | None]:
         """About `size` pairs, and the last key looked at (None at the span's end)."""
         pairs, undo = self._pairs, self.undo
@@ -229,6 +233,9 @@ class MemoryEngine:
         with self.lock:
             self._snapshots.add(snapshot)
         return snapshot
+
+    def pinned(self, *, breathes: bool = False) -> None:
+        """Each snapshot makes writes dearer, so scans step over all versions here."""
 
     def forget(self, snapshot: MemorySnapshot) -> None:
         """Stop saving replaced values for `snapshot`."""

@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.storage.engine import Outline, Pair, Reader, Write
+from shardforge.storage.old_versions import needed_pairs
 from shardforge.turns import ROWS, breathe
 
 APPLIED_KEY: Final = b"a"
@@ -343,7 +344,8 @@ def _scan_forwards(
     unpack = _unpack_u64
     done = b""
     looked = 0
-    for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
+    low, high = history_span(start, end)
+    for engine_key, value in needed_pairs(reader, low, high, seen, reverse=False):
         looked += 1
         if in_turns and not looked % LOOKED_AT_ONCE:
             breathe()
@@ -382,7 +384,8 @@ def _scan_backwards(
     seen = _pack_u64(_TOP - (timestamp << 1 | 1))
     current, suffix, row = b"", b"", b""  # the newest visible version of the key at hand
     looked = 0
-    for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=True):
+    low, high = history_span(start, end)
+    for engine_key, value in needed_pairs(reader, low, high, seen, reverse=True):
         looked += 1
         if in_turns and not looked % LOOKED_AT_ONCE:
             breathe()

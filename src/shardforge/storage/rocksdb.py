@@ -55,7 +55,7 @@ from shardforge.storage.piece_files import PIECES, PIECES_END, PieceFiles, Piece
 from shardforge.storage.rocksdb_checks import FileChecks
 from shardforge.storage.rocksdb_errors import failure
 from shardforge.storage.rocksdb_memory import ROOMY, SharedMemory
-from shardforge.storage.rocksdb_options import PROPERTIES, options_of, rate_at, until
+from shardforge.storage.rocksdb_options import PROPERTIES, options_of, until
 from shardforge.storage.rocksdb_sizes import FileSizes
 from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
 from shardforge.storage.rocksdb_sparse import SparseScans
@@ -68,8 +68,6 @@ _REMOVED_MAX: Final = 16
 
 _FLUSH_OVERHEAD: Final = 32 << 10
 """Bytes that a flush writes besides the pairs."""
-_STALLED: Final = "Write stall"
-"""What it says instead of making a writer wait."""
 
 
 def _closed_get(_: bytes | list[bytes]) -> Any:
@@ -95,7 +93,6 @@ class RocksEngine:
         "_pieces",
         "_retired",
         "_shared",
-        "_trying",
         "_unlogged",
         "damage",
         "path",
@@ -133,8 +130,6 @@ class RocksEngine:
         self._unlogged = rocksdict.WriteOptions()
         # A property, whatever rocksdict's stub says.
         self._unlogged.disable_wal = True  # type: ignore[assignment, method-assign]
-        self._trying = rocksdict.WriteOptions()
-        self._trying.disable_wal = self._trying.no_slowdown = True  # type: ignore[assignment, method-assign]
         self._brief = rocksdict.ReadOptions()
         self._brief.set_max_skippable_internal_keys(_REMOVED_MAX)
         self._cursors: list[Any] = []
@@ -436,19 +431,14 @@ class RocksEngine:
         """
         if self._retired:
             raise DamageError(self.damage.message) if self.damage else no_space()
-        figure = self._database.property_int_value
-        stopped = bool(figure("rocksdb.is-write-stopped"))
-        errors = figure("rocksdb.background-errors") or 0
+        errors = self._database.property_int_value("rocksdb.background-errors") or 0
         if errors != self._errors:  # also of one that is stopped, which it may stay for ever
             try:
-                self._database.write(rocksdict.WriteBatch(raw_mode=True), self._trying)
+                rocksdb_waits.try_writing(self._database)
             except Exception as error:
-                if _STALLED not in str(error):
-                    raise self._failure(error, "write data") from error
+                raise self._failure(error, "write data") from error
             self._errors = errors
-        if stopped:
-            return 0.0
-        return figure("rocksdb.actual-delayed-write-rate") or rate_at(figure(PROPERTIES["level0_files"]) or 0)
+        return rocksdb_waits.write_rate(self._database)
 
     def memtable_bytes(self) -> int:
         """What a flush begun now would write."""
@@ -474,6 +464,10 @@ class RocksEngine:
         """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
         pieces = self._pieces.reader  # before the state: no file of that is removed from now on
         return RocksSnapshot(self.iterator(), self, self._database, pieces, breathes=breathes)
+
+    def pinned(self, *, breathes: bool = False) -> RocksSnapshot:
+        """See `Engine`."""
+        return self.snapshot(breathes=breathes)
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,11 +24,6 @@ _REMOVED_WINDOW: Final = 50_000
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_AHEAD: Final = 256 << 10
 _NEVER: Final = 1 << 20
-LEVEL0_FILES_MAX: Final = 20
-"""From so many files in level 0 on, writes are slowed down until compactions have caught up."""
-_SLOWED_RATE_MAX: Final = 32 * _MEGABYTE
-_SLOWED_RATE_MIN: Final = 4 * _MEGABYTE
-"""At this rate the largest entry of ordinary writes waits for half a second."""
 
 PROPERTIES: Final = {
     "keys_estimate": "rocksdb.estimate-num-keys",
@@ -85,7 +79,7 @@ def options_of(
     options.set_max_bytes_for_level_base(_FIRST_LEVEL_FILES * file_size)
     options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
     options.set_manifest_preallocation_size(_MANIFEST_AHEAD)
-    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rate_at`.
+    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rocksdb_waits`.
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
@@ -102,13 +96,6 @@ def options_of(
     options.set_paranoid_checks(not damaged)
     options.set_disable_auto_compactions(damaged)
     return options
-
-
-def rate_at(level0_files: int) -> float:
-    """The bytes a second that an instance may be written at. Four more files halve the rate."""
-    if level0_files < LEVEL0_FILES_MAX:
-        return math.inf
-    return max(_SLOWED_RATE_MIN, _SLOWED_RATE_MAX * math.pow(0.5, (level0_files - LEVEL0_FILES_MAX) / 4))
 
 
 def make_manifest(folder: Path) -> list[str]:

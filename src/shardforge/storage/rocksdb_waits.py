@@ -6,14 +6,48 @@ All instances of a process share one thread for compactions. So such a wait last
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from pathlib import Path
 from typing import Final
 
 import rocksdict
 
+LEVEL0_FILES_MAX: Final = 20
+"""From so many files in level 0 on, writes are slowed down until compactions have caught up."""
+_SLOWED_RATE_MAX: Final = 32 << 20
+_SLOWED_RATE_MIN: Final = 4 << 20
+"""At this rate the largest entry of ordinary writes waits for half a second."""
+_STALLED: Final = "Write stall"
+"""RocksDB says so instead of making a writer wait."""
 _POLL_SECONDS: Final = 0.002
 _NEEDS_FLUSH: Final = "requires flush"
+
+
+def rate_at(level0_files: int) -> float:
+    """The bytes a second that an instance may be written at. Four more files halve the rate."""
+    if level0_files < LEVEL0_FILES_MAX:
+        return math.inf
+    return max(_SLOWED_RATE_MIN, _SLOWED_RATE_MAX * math.pow(0.5, (level0_files - LEVEL0_FILES_MAX) / 4))
+
+
+def write_rate(database: rocksdict.Rdict) -> float:
+    """The bytes a second that can be written now without a wait inside RocksDB."""
+    figure = database.property_int_value
+    if figure("rocksdb.is-write-stopped"):
+        return 0.0
+    return figure("rocksdb.actual-delayed-write-rate") or rate_at(figure("rocksdb.num-files-at-level0") or 0)
+
+
+def try_writing(database: rocksdict.Rdict) -> None:
+    """Write nothing, without waiting. Raises the failure in the background that has stopped the instance, if any."""
+    options = rocksdict.WriteOptions()
+    options.disable_wal = options.no_slowdown = True  # type: ignore[assignment, method-assign]
+    try:
+        database.write(rocksdict.WriteBatch(raw_mode=True), options)
+    except Exception as error:
+        if _STALLED not in str(error):
+            raise
 
 
 def begin_flush(database: rocksdict.Rdict) -> None:

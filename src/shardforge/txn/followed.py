@@ -100,6 +100,10 @@ class KeptView:
         """The pairs of the span."""
         return self._state.scan(start, end, reverse=reverse)
 
+    def pinned(self) -> Snapshot:
+        """The state, which never changes."""
+        return self._state
+
     def close(self) -> None:
         """Let go of the state."""
         self._state.close()

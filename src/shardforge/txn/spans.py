@@ -24,6 +24,7 @@ from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Snapshot
+from shardforge.storage.old_versions import STEPS
 from shardforge.storage.past_damage import Gap, read_past
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import (
@@ -151,8 +152,10 @@ async def count_spans(
                 and not written
             ):
                 with suppress(DamageError):  # `scan` knows what to do
-                    yield await _count_keys(participant, start, end, timestamp)
-                    continue
+                    counted = await _count_keys(participant, start, end, timestamp)
+                    if counted is not None:
+                        yield counted
+                        continue
             async with aclosing(transaction.scan_spans([(start, end)])) as chunks:
                 async for chunk in chunks:
                     yield len(chunk)
@@ -160,13 +163,16 @@ async def count_spans(
         coordinator.snapshots.unpin(timestamp)
 
 
-async def _count_keys(participant: Participant, start: bytes, end: bytes, timestamp: Timestamp) -> int:
+async def _count_keys(participant: Participant, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
+    """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
     # What is marked from now on draws a timestamp above this reader's.
     engine_keys = participant.open_keys(*mvcc.versions_of(start, end), timestamp)
-    total, last = 0, b""
+    total, looked, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):
         count, last = mvcc.count_seen(keys, timestamp, last)
-        total += count
+        total, looked = total + count, looked + len(keys)
+        if looked > 4 * STEPS * total and len(keys) > STEPS and mvcc.key_of(keys[-STEPS]) == mvcc.key_of(keys[-1]):
+            return None
         await asyncio.sleep(0)
     return total
 
