@@ -254,7 +254,8 @@ def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]
         other = by_types.get(candidate.types)
         if other is None or (other.spread and not candidate.spread):
             by_types[candidate.types] = candidate
-        elif bool(other.spread) == bool(candidate.spread):
+        elif bool(other.spread) == bool(candidate.spread) and other.row.proargtypes != candidate.row.proargtypes:
+            # With the very same parameters, they are of different schemas: the first hides the other.
             by_types[candidate.types] = replace(other, has_twin=True)
     return list(by_types.values())
 
