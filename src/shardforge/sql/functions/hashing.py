@@ -1,22 +1,34 @@
-"""hashtext and its kin, which applications use to make keys for advisory locks, and the hash of partitions.
+"""hashint4, hashtext and their kin, for buckets and keys of advisory locks, and the hash of partitions.
 
 Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are those of little-endian machines.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+import struct
+from collections.abc import Callable, Iterable, Sequence
+from decimal import Decimal
+from functools import cache
 from typing import Any, Final
 
 from shardforge import copies
-from shardforge.errors import unsupported
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.registry import implements
-from shardforge.storedtypes import kind_of
-from shardforge.turns import breathe
+from shardforge.sql.types import oids
+from shardforge.sql.types.datetime_calendar import USECS_PER_DAY
+from shardforge.sql.types.network import network_of
+from shardforge.sql.types.registry import format_type
+from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
+from shardforge.storedtypes import element_of, kind_of, range_of, subtype_of
+from shardforge.turns import breathe, each
 
 HASHED_AT_ONCE = 12 * 200
 """Bytes between two breaths: a whole number of rounds."""
 _MASK = 0xFFFFFFFF
+_ALL: Final = (1 << 64) - 1
 _START = 0x9E3779B9 + 3923095
 
 
@@ -66,32 +78,164 @@ def _signed(value: int, bits: int) -> int:
     return value - (1 << bits) if value >> (bits - 1) else value
 
 
-implements("hashtext")(lambda text: _signed(hash_bytes(copies.encoded(text)), 32))
-implements("hashtextextended")(lambda text, seed: _signed(hash_bytes(copies.encoded(text), seed), 64))
+# ---- values --------------------------------------------------------------------------------------
 
-
-# ---- partitions ----------------------------------------------------------------------------------
-
-_PARTITION_SEED: Final = 0x7A5B22367996DCFD
-_ALL: Final = (1 << 64) - 1
 _WORDS: Final = frozenset(("int2", "int4", "date", "oid", "bool"))
 _LONG_WORDS: Final = frozenset(("int8", "timestamp", "time"))
+_JSON_OBJECT, _JSON_ARRAY = 0x2000000020000000, 0x4000000040000000
 
 
-def _partition_bytes(value: Any, kind: str) -> bytes:
-    """What the hash function of the type's operator class hashes. Raises: 0A000."""
+def _plain_bytes(value: Any, kind: str) -> bytes | None:
+    """What is hashed of a value that is stored as `kind`; None for a kind with rules of its own."""
     if kind in _WORDS:
         return (int(value) & _MASK).to_bytes(4, "little")
     if kind in _LONG_WORDS:
         low, high = value & _MASK, value >> 32 & _MASK
         return int(low ^ (high if value >= 0 else ~high & _MASK)).to_bytes(4, "little")
     if kind in ("text", "name"):
-        return str(value).encode()
+        return copies.encoded(value)
     if kind == "bpchar":
-        return str(value).rstrip(" ").encode()
-    if kind in ("uuid", "bytea"):
-        return bytes(value)
-    raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
+        return copies.encoded(copies.right_stripped(value, " "))
+    return bytes(value) if kind in ("uuid", "bytea") else None
+
+
+def _of_word(value: int, seed: int) -> int:
+    return hash_value(value, oids.INT4, seed)
+
+
+def _of_long(value: int, seed: int) -> int:
+    return hash_value(_signed(value, 64), oids.INT8, seed)
+
+
+def _of_float(value: float, seed: int) -> int:
+    return hash_bytes(struct.pack("<d", math.nan if math.isnan(value) else value), seed) if value else seed
+
+
+def _of_numeric(value: Decimal, seed: int) -> int:
+    """Its digits in base 10,000 and the place of the first; the sign does not count."""
+    if not value.is_finite() or not value:
+        return seed - value.is_finite()
+    whole, _, fraction = f"{value.copy_abs():f}".partition(".")
+    digits = "0" * (-len(whole) % 4) + whole + fraction + "0" * (-len(fraction) % 4)
+    first, end = (len(digits) - len(digits.lstrip("0"))) // 4, len(digits.rstrip("0"))
+    data = b"".join(int(digits[at : at + 4]).to_bytes(2, "little") for at in each(range(4 * first, end, 4)))
+    return hash_bytes(data, seed) ^ (len(whole) + 3) // 4 - 1 - first
+
+
+def _of_network(value: bytes, seed: int) -> int:
+    network = network_of(value)
+    head = bytes((network.family, network.length))
+    return hash_bytes(head + network.address.to_bytes(network.width // 8), seed)
+
+
+def _rotated(value: int) -> int:
+    """Both halves, each turned by one bit."""
+    return value << 1 & 0xFFFFFFFEFFFFFFFE | value >> 31 & 0x100000001
+
+
+def _of_json(tree: JsonTree, seed: int, found: int) -> int:
+    """`found` after a part of a document."""
+    if isinstance(tree, dict):
+        found ^= _JSON_OBJECT
+        for key, item in each(tree.items()):
+            found = _of_json(item, seed, _of_json(key, seed, found))
+        return found
+    if isinstance(tree, str):
+        own = hash_bytes(copies.encoded(tree), seed)
+    elif isinstance(tree, bool):
+        own = _of_word(tree, seed) if seed else 4 - 2 * tree
+    elif isinstance(tree, Sequence):
+        found ^= _JSON_ARRAY
+        for item in each(tree):
+            found = _of_json(item, seed, found)
+        return found
+    else:
+        own = seed + 1 if tree is None else _of_numeric(Decimal(tree), seed)
+    return _rotated(found) ^ own & _ALL
+
+
+def _of_jsonb(value: Jsonb, seed: int) -> int:
+    tree = value.value
+    if type_name(tree) not in ("object", "array"):
+        return _of_json(tree, seed, _JSON_ARRAY)
+    return _of_json(tree, seed, 0) if tree else seed
+
+
+def _of_range(value: Range, subtype: int, seed: int) -> int:
+    lower, upper = (hash_value(bound, subtype, seed) for bound in (value.lower, value.upper))
+    return _rotated(_of_word(value.flags, seed) ^ lower) ^ upper
+
+
+def _in_a_row(hashes: Iterable[int], found: int) -> int:
+    for own in hashes:
+        found = found * 31 + own & _ALL
+    return found
+
+
+_BY_TYPE: Final[dict[int, Callable[[Any, int], int]]] = {
+    oids.CHAR: lambda value, seed: _of_word(_signed(ord(value or "\0"), 8), seed),
+    oids.FLOAT4: _of_float,
+    oids.FLOAT8: _of_float,
+    oids.NUMERIC: _of_numeric,
+    oids.INET: _of_network,
+    oids.CIDR: _of_network,
+    oids.PG_LSN: _of_long,
+    oids.TIMETZ: lambda value, seed: _of_long(value.micros, seed) ^ _of_word(value.zone, seed),
+    oids.INTERVAL: lambda value, seed: _of_long((30 * value.months + value.days) * USECS_PER_DAY + value.micros, seed),
+    oids.OIDVECTOR: lambda value, seed: hash_bytes(b"".join(n.to_bytes(4, "little") for n in value.elements), seed),
+    oids.JSONB: _of_jsonb,
+}
+
+
+def hash_value(value: Any, oid: int, seed: int) -> int:
+    """What the hash function of a type's operator class gives, as `hash_bytes` does; 0 for NULL. Raises: 42883."""
+    if value is None:
+        return 0
+    if oid in _BY_TYPE:
+        return _BY_TYPE[oid](value, seed) & _ALL
+    if isinstance(value, Record):
+        return _in_a_row((hash_value(*field, seed) for field in zip(value, value.types, strict=True)), 0)
+    if isinstance(value, Array):
+        return _in_a_row((hash_value(item, element_of(oid), seed) for item in each(value.elements)), 1)
+    if isinstance(value, Range):
+        return _of_range(value, subtype_of(oid), seed)
+    if range_of(oid):
+        return _in_a_row((_of_range(item, subtype_of(range_of(oid)), seed) for item in each(value)), 1)
+    data = _plain_bytes(value, kind_of(oid)) if oid in _hashed_types() else None
+    if data is None:
+        raise QueryError(f"could not identify a hash function for type {format_type(oid)}", "42883")
+    return hash_bytes(data, seed)
+
+
+@cache
+def _hashed_types() -> frozenset[int]:
+    return frozenset({oids.VARCHAR, *(row.amoplefttype for row in pgdata.amops() if row.amname == "hash")})
+
+
+def _hash_function(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
+    oid, bits = arg_types[0], 64 if len(arg_types) > 1 else 32
+    return lambda value, seed=0: _signed(hash_value(value, oid, seed), bits)
+
+
+for _type in "bpchar char float4 float8 inet int2 int4 int8 macaddr macaddr8 name oid oidvector text".split():
+    implements(f"hash{_type}", f"hash{_type}extended", typed=True)(_hash_function)
+for _type in ("array", "multirange", "numeric", "range", "record"):
+    implements(f"hash_{_type}", f"hash_{_type}_extended", typed=True)(_hash_function)
+for _type in ("interval", "jsonb", "pg_lsn", "time", "timestamp", "timetz", "uuid"):
+    implements(f"{_type}_hash", f"{_type}_hash_extended", typed=True)(_hash_function)
+
+
+# ---- partitions ----------------------------------------------------------------------------------
+
+_PARTITION_SEED: Final = 0x7A5B22367996DCFD
+
+
+def _partition_bytes(value: Any, kind: str) -> bytes:
+    """FROZEN: rows are placed by it. Raises: 0A000."""
+    data = _plain_bytes(value, kind)
+    if data is None:
+        raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
+    return data
 
 
 def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
