@@ -92,8 +92,9 @@ def _recent_year(year: int) -> int:
 class _Reader:
     """Reads text by a template into `values`; a field read twice must agree with itself."""
 
-    def __init__(self, text: str, template: str) -> None:
+    def __init__(self, text: str, template: str, *, standard: bool) -> None:
         self.text = text
+        self.standard = standard
         self.nodes = parse_template(template)
         self.at = 0
         self.values: dict[str, int] = {}
@@ -103,9 +104,11 @@ class _Reader:
         self.skipped = 0
 
     def run(self) -> None:
-        exact = False
+        exact = self.standard
         for position, node in enumerate(each(self.nodes)):
             if self.at >= len(self.text):
+                if self.standard:
+                    raise _invalid("input string is too short for datetime format")
                 break
             if not exact and (node.kind is NodeKind.FIELD or position == 0):
                 self.skip_spaces()
@@ -120,6 +123,10 @@ class _Reader:
             if not exact:
                 self.skipped = 0
                 self.skip_spaces()
+        if self.standard:
+            self.skip_spaces()
+            if self.at < len(self.text):
+                raise _invalid("trailing characters remain in input string after datetime format")
 
     def skip_spaces(self) -> None:
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
@@ -128,6 +135,9 @@ class _Reader:
             self.skipped += 1
 
     def literal(self, node: TemplateNode, exact: bool) -> None:
+        if self.standard and self.text[self.at] != node.text:
+            kind = "character" if node.kind is NodeKind.CHARACTER else "separator"
+            raise _invalid(f'unmatched format {kind} "{node.text}"')
         if exact:
             self.at += 1
         elif node.kind is NodeKind.CHARACTER:
@@ -297,49 +307,50 @@ class _Reader:
         )
 
 
-class _Result:
-    """The values of a reading as a date, a time and perhaps a zone."""
+class Reading:
+    """A text read by a template, as a date, a time and perhaps a zone."""
 
-    def __init__(self, text: str, template: str) -> None:
-        reader = _Reader(text, template)
+    def __init__(self, text: str, template: str, *, standard: bool = False) -> None:
+        """`standard`: the text must have all that the template has, exactly, and no more. Raises: 22007, 22008."""
+        reader = _Reader(text, template, standard=standard)
         reader.run()
         self.text = text
         self.values = reader.values
         self.iso = reader.convention == "iso"
         self.year, self.month, self.day = 0, 1, 1
         self.known: set[str] = set()
-        self.set_time(reader.twelve_hour)
-        self.set_year()
-        self.set_date()
-        self.check()
-        self.offset = self.zone_offset(reader.zone_sign)
+        self._set_time(reader.twelve_hour)
+        self._set_year()
+        self._set_date()
+        self._check()
+        self.offset = self._zone_offset(reader.zone_sign)
 
-    def get(self, name: str) -> int:
+    def _get(self, name: str) -> int:
         return self.values.get(name, 0)
 
-    def set_time(self, twelve_hour: bool) -> None:
-        minutes, self.second = divmod(self.get("ssss"), 60)
+    def _set_time(self, twelve_hour: bool) -> None:
+        minutes, self.second = divmod(self._get("ssss"), 60)
         self.hour, self.minute = divmod(minutes, 60)
-        self.second = self.get("ss") or self.second
-        self.minute = self.get("mi") or self.minute
-        self.hour = self.get("hh") or self.hour
+        self.second = self._get("ss") or self.second
+        self.minute = self._get("mi") or self.minute
+        self.hour = self._get("hh") or self.hour
         if twelve_hour:
             if not 1 <= self.hour <= 12:
                 raise _invalid(
                     f'hour "{self.hour}" is invalid for the 12-hour clock',
                     hint="Use the 24-hour clock, or give an hour between 1 and 12.",
                 )
-            if self.get("pm") and self.hour < 12:
+            if self._get("pm") and self.hour < 12:
                 self.hour += 12
-            elif not self.get("pm") and self.hour == 12:
+            elif not self._get("pm") and self.hour == 12:
                 self.hour = 0
-        self.micros = self.get("ms") * 1000 + self.get("us")
+        self.micros = self._get("ms") * 1000 + self._get("us")
 
-    def set_year(self) -> None:
-        year, century, bc = self.get("year"), self.get("cc"), bool(self.get("bc"))
+    def _set_year(self) -> None:
+        year, century, bc = self._get("year"), self._get("cc"), bool(self._get("bc"))
         if bc:
             century = -century
-        if year and century and self.get("year_digits") <= 2:
+        if year and century and self._get("year_digits") <= 2:
             year %= 100
             if year:
                 year += (century - 1) * 100 if century >= 0 else 0
@@ -357,37 +368,37 @@ class _Result:
         self.year = year
         self.known.add("year")
 
-    def set_date(self) -> None:
-        year_day, day = self.get("ddd"), self.get("dd")
-        if self.get("j"):
-            self.put_julian(self.get("j"))
-        week = self.get("ww")
+    def _set_date(self) -> None:
+        year_day, day = self._get("ddd"), self._get("dd")
+        if self._get("j"):
+            self._put_julian(self._get("j"))
+        week = self._get("ww")
         if week and self.iso:
             monday = iso_week_monday(self.year) + (week - 1) * 7
-            weekday = self.get("d")
-            self.put_julian(monday + ((weekday - 2) % 7 if weekday else 0))
+            weekday = self._get("d")
+            self._put_julian(monday + ((weekday - 2) % 7 if weekday else 0))
         elif week:
             year_day = (week - 1) * 7 + 1
-        if self.get("w"):
-            day = (self.get("w") - 1) * 7 + 1
+        if self._get("w"):
+            day = (self._get("w") - 1) * 7 + 1
         if day:
             self.day = day
             self.known.add("day")
-        if self.get("mm"):
-            self.month = self.get("mm")
+        if self._get("mm"):
+            self.month = self._get("mm")
             self.known.add("month")
         if year_day and (self.month <= 1 or self.day <= 1):
-            self.put_year_day(year_day)
+            self._put_year_day(year_day)
 
-    def put_julian(self, julian: int) -> None:
+    def _put_julian(self, julian: int) -> None:
         self.year, self.month, self.day = date_of_julian(julian)
         self.known |= {"year", "month", "day"}
 
-    def put_year_day(self, year_day: int) -> None:
-        if not self.year and not self.get("bc"):
+    def _put_year_day(self, year_day: int) -> None:
+        if not self.year and not self._get("bc"):
             raise _invalid("cannot calculate day of year without year information")
         if self.iso:
-            self.put_julian(iso_week_monday(self.year) + year_day - 1)
+            self._put_julian(iso_week_monday(self.year) + year_day - 1)
             return
         month, rest = 1, year_day
         while month <= 12 and rest > month_days(self.year, month):
@@ -399,7 +410,7 @@ class _Result:
             self.day = rest
         self.known |= {"month", "day"}
 
-    def check(self) -> None:
+    def _check(self) -> None:
         bad_month = "month" in self.known and not 1 <= self.month <= 12
         bad_day = "day" in self.known and not 1 <= self.day <= 31
         if (
@@ -413,18 +424,20 @@ class _Result:
         ):
             raise refusal(Problem.FIELD_OVERFLOW, self.text, "timestamp")
 
-    def zone_offset(self, sign: int) -> int | None:
+    def _zone_offset(self, sign: int) -> int | None:
         if not sign:
             return None
-        hours, minutes = self.get("tzh"), self.get("tzm")
+        hours, minutes = self._get("tzh"), self._get("tzm")
         if not 0 <= hours <= 15 or not 0 <= minutes < 60:
             raise refusal(Problem.ZONE_OVERFLOW, self.text, "timestamp")
         return sign * (hours * 3600 + minutes * 60)
 
     def days(self) -> int:
+        """The date, in days since 2000."""
         return days_of(self.year, self.month, self.day)
 
     def local(self) -> int:
+        """The date and time, in microseconds since 2000."""
         seconds = (self.hour * 60 + self.minute) * 60 + self.second
         return self.days() * USECS_PER_DAY + seconds * USECS_PER_SECOND + self.micros
 
@@ -432,7 +445,7 @@ class _Result:
 @implements("to_date")
 def to_date(text: str, template: str) -> int:
     """A date read by a template."""
-    found = _Result(text, template)
+    found = Reading(text, template)
     days = found.days()
     if not is_valid_julian(found.year, found.month) or not MIN_DATE <= days < END_DATE:
         raise QueryError(f'date out of range: "{text}"', "22008")
@@ -442,7 +455,7 @@ def to_date(text: str, template: str) -> int:
 @implements("to_timestamp", context=True)
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
     """A timestamptz read by a template, in the session's zone unless the text has an offset."""
-    found = _Result(text, template)
+    found = Reading(text, template)
     local = found.local()
     offset = found.offset
     if offset is None:

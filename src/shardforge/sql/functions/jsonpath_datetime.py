@@ -10,9 +10,20 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.dateformat_read import Reading
+from shardforge.sql.functions.dateformat_template import NodeKind, parse_template
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.datetime_zone import time_timetz
-from shardforge.sql.types.datetime_calendar import USECS_PER_DAY, USECS_PER_SECOND, days_of, month_days
+from shardforge.sql.types.datetime_calendar import (
+    USECS_PER_DAY,
+    USECS_PER_SECOND,
+    date_of_julian,
+    days_of,
+    is_valid_julian,
+    month_days,
+)
+from shardforge.sql.types.datetime_text import apply_precision
+from shardforge.turns import each
 
 _DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
 _TIME: Final = (
@@ -29,6 +40,10 @@ _NAMES: Final = {
 }
 _YEAR_MAX: Final = 294276
 _DATE_YEAR_MAX: Final = 5874897
+_JULIAN_OF_2000: Final = 2451545
+_QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_OF_TIMES: Final = frozenset("A.M. P.M. AM PM HH HH12 HH24 MI SS MS US SSSS SSSSS FF1 FF2 FF3 FF4 FF5 FF6".split())
+_OF_ZONES: Final = frozenset({"TZH", "TZM"})
 _OF_DAY: Final = ("time", "timetz")
 
 
@@ -74,22 +89,45 @@ def _made(parts: dict[str, str | None]) -> Moment | None:
         return None
     if hour > 23 or minute > 59 or second > 59 or zone > 15 or zone_minute > 59:
         return None
-    fraction = (parts.get("fraction") or "").ljust(6, "0")
-    texts = []
-    if dated:
-        texts.append(f"{year:04}-{month:02}-{day:02}")
+    micros = ((hour * 60 + minute) * 60 + second) * USECS_PER_SECOND + int((parts.get("fraction") or "").ljust(6, "0"))
+    east = (zone * 60 + zone_minute) * (-60 if parts.get("sign") == "-" else 60)
+    days = days_of(year, month, day) if dated else 0
+    return _moment(days * USECS_PER_DAY + micros, east if zoned else None, dated=dated, timed=timed)
+
+
+def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Moment:
+    days, of_day = divmod(micros, USECS_PER_DAY) if dated else (0, micros)
+    year, month, day = date_of_julian(days + _JULIAN_OF_2000)
+    texts = [f"{year if year > 0 else 1 - year:04}-{month:02}-{day:02}"] if dated else []
     if timed:
-        shown = f".{fraction}".rstrip("0").rstrip(".")
-        sign = "-" if parts["sign"] == "-" else "+"
-        texts.append(f"{hour:02}:{minute:02}:{second:02}{shown}" + f"{sign}{zone:02}:{zone_minute:02}" * zoned)
-    made = Moment("T".join(texts))
-    made.kind = ("timestamp" if timed else "date") if dated else "time"
-    made.kind += "tz" * zoned
-    made.micros = ((hour * 60 + minute) * 60 + second) * USECS_PER_SECOND + int(fraction)
-    if dated:
-        made.micros += days_of(year, month, day) * USECS_PER_DAY
-    made.east = (zone * 60 + zone_minute) * (-60 if parts.get("sign") == "-" else 60)
+        seconds, fraction = divmod(of_day, USECS_PER_SECOND)
+        clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
+        zone = "" if east is None else f"{'-' if east < 0 else '+'}{abs(east) // 3600:02}:{abs(east) // 60 % 60:02}"
+        texts.append(clock + f".{fraction:06}".rstrip("0").rstrip(".") + zone)
+    made = Moment("T".join(texts) + " BC" * (year <= 0))
+    made.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
+    made.micros, made.east = micros, east or 0
     return made
+
+
+def moment_by_template(text: str, template: str) -> Moment:
+    """The date or time in a string, of the type that the template's fields make. Raises: 22007, 22008."""
+    for node in each(parse_template(_QUOTED.sub("", template))):
+        if node.kind is not NodeKind.FIELD and node.text not in "-./,':; ":
+            raise QueryError(f'invalid datetime format separator: "{node.text}"', "22007")
+    found = Reading(text, template, standard=True)
+    fields = {node.name for node in each(parse_template(template)) if node.kind is NodeKind.FIELD} - {"FX"}
+    dated, timed = bool(fields - _OF_TIMES - _OF_ZONES), bool(fields & _OF_TIMES)
+    if fields & _OF_ZONES and not timed:
+        raise QueryError("datetime format is zoned but not timed", "22007")
+    if not (dated or timed):
+        raise QueryError("datetime format is not dated and not timed", "22007")
+    if dated and not (
+        is_valid_julian(found.year, found.month) and found.year <= (_YEAR_MAX if timed else _DATE_YEAR_MAX)
+    ):
+        raise QueryError("timestamp out of range" if timed else f'date out of range: "{text}"', "22008")
+    micros = found.local() if dated else found.local() % USECS_PER_DAY
+    return _moment(apply_precision(found.values.get("precision", 6), micros), found.offset, dated=dated, timed=timed)
 
 
 def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | None:

@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.jsonb_places import place_of
-from shardforge.sql.functions.jsonpath_datetime import Moment, moment, order_of
+from shardforge.sql.functions.jsonpath_datetime import Moment, moment, moment_by_template, order_of
 from shardforge.sql.functions.numeric import (
     numeric_abs,
     numeric_add,
@@ -318,12 +318,12 @@ class Evaluator:
             yield _ROUNDING[name](item)
         elif name == "keyvalue":
             yield from self.keyvalue(item)
-        elif name == "datetime" and not step.value[1]:
+        elif name == "datetime":
             if not isinstance(item, str) or isinstance(item, Moment):
                 raise QueryError("jsonpath item method .datetime() can only be applied to a string", _DATETIME)
-            yield moment(item)
+            yield moment_by_template(item, step.value[1]) if step.value[1] else moment(item)
         else:
-            raise unsupported(f"jsonpath item method .{name}()" + " with a template" * (name == "datetime"))
+            raise unsupported(f"jsonpath item method .{name}()")
 
     def keyvalue(self, item: JsonTree) -> Iterator[JsonTree]:
         if not isinstance(item, dict):

@@ -7,6 +7,7 @@ Source: PostgreSQL 15, section 9.16.2; SQL:2016 part 2, 9.39.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
@@ -87,7 +88,7 @@ _TOKEN = TokenPattern(
     |(?P<variable>\$(?:"(?:[^"\\]++|\\.)*"|[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\"]+))
     |(?P<string>"(?:[^"\\]++|\\.)*")
     |(?P<operator>\*\*|&&|\|\||==|<>|!=|<=|>=|[?%$.\[\]{}()!<>@\#,*:\-+/=|&])
-    |(?P<name>(?:[^\s?%$.\[\]{}()|&!=<>@\#,*:\-+/\\"]++|\\.)+)""",
+    |(?P<name>(?:[^\s?%$.\[\]{}()|&!=<>@\#,*:\-+/\\"]++|\\u\{[0-9a-fA-F]++\}|\\.)+)""",
     re.VERBOSE | re.DOTALL,
 )
 _ESCAPE = TokenPattern(r"\\(?:u\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|(.))", re.DOTALL)
@@ -99,6 +100,9 @@ def _unescape(text: str) -> str:
     def one(match: re.Match[str]) -> str:
         code = match[1] or match[2] or match[3]
         if code is None:
+            if match[4] in "ux":
+                kind = "unicode" if match[4] == "u" else "hex character"
+                raise _error(match[0], f"invalid {kind} sequence")
             return _CONTROL.get(match[4], match[4])
         if int(code, 16) == 0:
             raise QueryError(
@@ -106,6 +110,8 @@ def _unescape(text: str) -> str:
                 "22P05",
                 detail="\\u0000 cannot be converted to text.",
             )
+        if int(code, 16) > sys.maxunicode:
+            raise QueryError("invalid Unicode code point", "42601")
         return chr(int(code, 16))
 
     plain = _ESCAPE.sub(one, text)
