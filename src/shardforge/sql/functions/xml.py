@@ -6,19 +6,20 @@ Source: PostgreSQL 15, src/backend/utils/adt/xml.c.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from shardforge import copies
 from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_build import plain_text
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import is_array, type_by_oid
-from shardforge.sql.types.xml import declaration_end, parse_xml, problem_of
+from shardforge.sql.types.xml import declaration, declaration_end, declared, option_of, parse_xml, problem_of
 from shardforge.turns import breathe, each
 
 _MOMENTS: Final = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
@@ -39,9 +40,11 @@ def element_text(name: str, attributes: Sequence[str], content: Sequence[str]) -
     return copies.enclosed(f"<{name}", (*attributes, *rest), "", "")
 
 
-def joined(parts: Iterable[str]) -> str:
-    """One after the other, without declarations in the middle."""
-    return copies.enclosed("", list(map(_without_declaration, parts)), "", "")
+def joined(parts: Sequence[str]) -> str:
+    """One after the other, behind one declaration of what they all agree on."""
+    versions, alone = map(set, zip(*map(declared, parts), strict=True))
+    first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
+    return copies.enclosed(first, list(map(_without_declaration, parts)), "", "")
 
 
 def _without_declaration(text: str) -> str:
@@ -73,7 +76,8 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
         return lambda settings, value: "true" if value else "false"
     if oid == oids.BYTEA:
         return lambda settings, value: copies.grown(
-            b64encode(some).decode() for some in copies.slices(value, 3 * copies.SMALL)
+            some.hex().upper() if option_of(settings, "xmlbinary") == "hex" else b64encode(some).decode()
+            for some in copies.slices(value, 3 * copies.SMALL)
         )
 
     def text(settings: TypeSettings, value: Any) -> str:
@@ -98,7 +102,14 @@ def _added(parts: list[str], part: str) -> list[str]:
     return parts
 
 
-implements("texttoxml")(parse_xml)
+def _wants_document(context: EvalContext) -> bool:
+    return option_of(context.settings, "xmloption") == "document"
+
+
+implements("texttoxml", context=True)(lambda context, text: parse_xml(text, document=_wants_document(context)))
+implements("xml_is_well_formed", context=True)(
+    lambda context, text: not problem_of(text, document=_wants_document(context))
+)
 implements("xmltotext")(str)
 
 
@@ -116,9 +127,9 @@ def xmlconcat2(left: str | None, right: str | None) -> str | None:
     return left if right is None else right if left is None else _both(left, right)
 
 
-@implements("xml_is_well_formed", "xml_is_well_formed_content")
-def xml_is_well_formed(text: str) -> bool:
-    """Whether a text can become xml."""
+@implements("xml_is_well_formed_content")
+def xml_is_well_formed_content(text: str) -> bool:
+    """Whether it could stand inside an element, or is a document."""
     return not problem_of(text, document=False)
 
 

@@ -289,7 +289,7 @@ _TABLE = [
     Parameter("transform_null_equals", "off", _only_off),
     Parameter("wal_level", "replica", _any, read_only=True),
     _like_postgresql("work_mem", "4MB"),
-    Parameter("xmlbinary", "base64", _one_of("base64")),
+    Parameter("xmlbinary", "base64", _one_of("base64", "hex")),
     Parameter("xmloption", "content", _one_of("content", "document")),
     Parameter("zero_damaged_pages", "off", _only_off),
 ]

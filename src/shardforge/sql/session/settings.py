@@ -110,6 +110,7 @@ class Settings:
             self.user,
             self.replica,
             current["row_security"],
+            current["xmloption"],
         )
         """What the meaning of a statement's text depends on: part of the key of cached plans."""
 

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Any, Final
 from xml.parsers import expat
 
 from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Receive, TypeSettings, plain
+from shardforge.sql.types.base import Codec, Input, Receive, TypeSettings, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.turns import breathe
 
 _DECLARATION: Final = re.compile(r"<\?xml\s")
 _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']")
+_VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']")
 _SPACE: Final = re.compile(r"\s*+")
 _PIECE: Final = 1 << 17
 """Expat reads so many characters in a few milliseconds."""
@@ -32,10 +33,22 @@ def declaration_end(text: str, start: int = 0) -> int:
     return end + 1 if end > 0 and text[end - 1] == "?" else start
 
 
+def _has_doctype(text: str, at: int) -> bool:
+    """Whether a DOCTYPE comes next, perhaps behind comments and processing instructions."""
+    while text.startswith(("<!--", "<?"), at := copies.run_end(_SPACE, text, at)):
+        closing = "?>" if text.startswith("<?", at) else "-->"
+        end = copies.find(text, closing, at + 2)
+        if end < 0:
+            return False
+        at = end + len(closing)
+        breathe()
+    return text.startswith("<!DOCTYPE", at)
+
+
 def problem_of(text: str, *, document: bool) -> str:
     """What is wrong with a document, or else with content, which is anything that may stand in one; "" for nothing."""
     start = declaration_end(text)
-    is_content = not document and not text.startswith("<!DOCTYPE", copies.run_end(_SPACE, text, start))
+    is_content = not document and not _has_doctype(text, start)
     parser = expat.ParserCreate()
     try:
         parser.Parse("<content>" * is_content, False)
@@ -74,22 +87,45 @@ def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
     return ""
 
 
-def parse_xml(text: str) -> str:
-    """xml_in. The declaration goes, unless it says whether the document stands alone. Raises: 2200N."""
-    problem = problem_of(text, document=False)
+def option_of(settings: TypeSettings, name: str) -> str:
+    """The session's `xmloption` or `xmlbinary`; "" where there is no session, which means the default."""
+    session: Any = settings
+    return session.get(name) if hasattr(session, "get") else ""
+
+
+def parse_xml(text: str, *, document: bool = False) -> str:
+    """xml_in. The declaration goes, unless it has another version or says `standalone`. Raises: 2200M, 2200N."""
+    problem = problem_of(text, document=document)
     if problem:
-        raise QueryError("invalid XML content", "2200N", detail=problem)
+        kind, state = ("document", "2200M") if document else ("content", "2200N")
+        raise QueryError(f"invalid XML {kind}", state, detail=problem)
     end = declaration_end(text)
     if not end:
         return text
-    alone = _STANDALONE.search(text, 0, end)
-    kept = f'<?xml version="1.0" standalone="{alone[1]}"?>' if alone else ""
-    return copies.enclosed(kept, [copies.cut(text, end, len(text))], "", "")
+    return copies.enclosed(declaration(*declared(text)), [copies.cut(text, end, len(text))], "", "")
+
+
+def declared(text: str) -> tuple[str, str]:
+    """The version and `standalone` of a text's declaration; "" for what it does not say."""
+    end = declaration_end(text)
+    version, alone = _VERSION.search(text, 0, end), _STANDALONE.search(text, 0, end)
+    return version[1] if version else "", alone[1] if alone else ""
+
+
+def declaration(version: str, alone: str) -> str:
+    """The declaration that says these; none where they are the defaults."""
+    if version in ("", "1.0") and not alone:
+        return ""
+    return f'<?xml version="{version or "1.0"}"' + (f' standalone="{alone}"?>' if alone else "?>")
+
+
+def _input(settings: TypeSettings) -> Input:
+    return lambda text: parse_xml(text, document=option_of(settings, "xmloption") == "document")
 
 
 def _receiver(settings: TypeSettings) -> Receive:
-    read = text_receiver(settings)
-    return lambda data: parse_xml(read(data))
+    read, parse = text_receiver(settings), _input(settings)
+    return lambda data: parse(read(data))
 
 
-CODECS: Final = (Codec(oids.XML, input=plain(parse_xml), output=plain(str), receive=_receiver, send=text_sender),)
+CODECS: Final = (Codec(oids.XML, input=_input, output=plain(str), receive=_receiver, send=text_sender),)
