@@ -14,6 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import pathways, polymorphic
 from shardforge.sql.bind.environment import NameUses
+from shardforge.sql.bind.families import ancestor_types
 from shardforge.sql.bind.pathways import Coercion, array_type_of, can_coerce, common_type, pathway
 from shardforge.sql.bind.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.regtypes import lookup_reg_literal
@@ -21,17 +22,19 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import (
     ArrayCast,
     Call,
+    Case,
     Const,
     Expression,
     FieldSelect,
     IoCast,
     LengthCoercion,
+    NullTest,
     Param,
     Placeholder,
     Relabel,
     RowExpr,
 )
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
@@ -187,6 +190,8 @@ def _coerced(
         return Relabel(expression, target)
     if source == oids.RECORD and is_row_type(target):
         return _record_to_row(scope, expression, target, context, location)
+    if target in ancestor_types(scope.shared.catalog, source):
+        return _as_ancestor_row(scope.shared, expression, target)
     way = pathway(target, source, context)
     return _convert(scope, expression, target, typmod, way, context, location)
 
@@ -247,6 +252,17 @@ def _row_literal(shared: Shared, text: str, target: int, columns: Sequence[Colum
             read = Const(value, column.type_oid, column.typmod)
         args.append(read)
     return RowExpr(tuple(args), tuple(column.name for column in columns), target)
+
+
+def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression:
+    """A child table's row as its parent's: the columns of the same names."""
+    own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
+    assert own is not None, "a table's row type"
+    assert wanted is not None, "a table's row type"
+    places = {column.name: place for place, column in enumerate(fields_of(own))}
+    args = tuple(field_of(row, places[c.name], c.type_oid, c.typmod) for c in fields_of(wanted))
+    made = RowExpr(args, tuple(column.name for column in fields_of(wanted)), target)
+    return made if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), made),), None, target)
 
 
 def _record_to_row(
@@ -401,7 +417,8 @@ def coerce_to_target(
     if expression.type == target:
         return coerce_typmod(expression, typmod, context, scope)
     own = _by_own_cast(scope, expression, target, context)
-    if own is None and not can_coerce(expression.type, target, context):
+    is_possible = can_coerce(expression.type, target, context)
+    if own is None and not is_possible and target not in ancestor_types(scope.shared.catalog, expression.type):
         fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,))
         return expression if fits else None
     made = own or coerce_type(scope, expression, target, typmod, context, location)

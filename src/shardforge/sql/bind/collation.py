@@ -37,6 +37,8 @@ _OF_KEYS: Final = {
 }
 """By the comparisons of text, character and name: those of their keys."""
 _EXPRESSIONS: Final = frozenset(EXPRESSIONS)
+_MERGING: Final = (tree.Call, tree.AggregateCall, tree.ScalarArrayOp, tree.Case, tree.Coalesce, tree.ArrayExpr)
+"""Expressions whose arguments must agree on one collation."""
 _ORDERING: Final = frozenset(
     f"{kind}_{operator}" for kind in ("array", "record", "citext") for operator in ("lt", "le", "gt", "ge")
 ) | {"text_larger", "text_smaller", "bpchar_larger", "bpchar_smaller", "bttextcmp", "bpcharcmp", "width_bucket_array"}
@@ -99,6 +101,7 @@ class _Ordering:
 
     def _change(self, node: Any) -> Any:
         """What becomes of a node in which the order of a language decides, or which texts are equal."""
+        self._check_conflicts(node)
         loose = change_of(node, self._loose, self._shared.new_column)
         if loose is not None:
             return loose
@@ -143,6 +146,23 @@ class _Ordering:
                     raise unsupported(f"{name} of texts in the order of a language")
         return None
 
+    def _check_conflicts(self, node: Any) -> None:
+        """Raises: 42P21 where two COLLATE clauses meet, or a set operation compares texts of two collations."""
+        if isinstance(node, _MERGING):
+            found = _merged(self._of(argument) for argument in _arguments(node) if collatable(argument.type))
+            if found.strength == 2 and len(found.names) > 1:
+                raise self._mismatch(found)
+        elif isinstance(node, tree.SetOperation) and not (node.all and node.op == "union"):
+            for column, type_oid in zip(node.columns, node.types, strict=True):
+                found = self._of_column(column)
+                if collatable(type_oid) and len(found.names - {"default"}) > 1 and any(map(locale_of, found.names)):
+                    raise self._mismatch(found)
+
+    def _mismatch(self, found: _Collation) -> QueryError:
+        one, other = sorted(collation_label(self._shared.catalog, name) for name in found.names)[:2]
+        kind = "explicit" if found.strength == 2 else "implicit"
+        return QueryError(f'collation mismatch between {kind} collations "{one}" and "{other}"', "42P21")
+
     def output(self, column: tree.OutputColumn) -> tree.OutputColumn:
         """A column of the result, with its collation."""
         names = self._of_column(column.column).names - {"default"}
@@ -160,8 +180,7 @@ class _Ordering:
         if len(locales) < 2 or not any(locales.values()):
             return next(iter(locales.values()), None)
         if found.strength == 2:
-            one, other = sorted(collation_label(self._shared.catalog, name) for name in locales)[:2]
-            raise QueryError(f'collation mismatch between explicit collations "{one}" and "{other}"', "42P21")
+            raise self._mismatch(found)
         raise QueryError(
             "could not determine which collation to use for string comparison",
             "42P22",

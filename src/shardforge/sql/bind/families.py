@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import ROWID_COLUMN, ROWID_NAME, Column,
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
 
 
 def children_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
@@ -45,6 +46,16 @@ def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int
                 found[child.id] = child
                 waiting.append(child)
     return [(found[oid], count) for oid, count in edges.items()]
+
+
+def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
+    """The row types of the tables that a row type's table inherits from, or is a partition of; the nearest first."""
+    table = catalog.row_type(type_oid) if catalog is not None and is_row_type(type_oid) else None
+    if catalog is None or not isinstance(table, Table):
+        return []
+    above = [*(table.inheritance.parents if table.inheritance else ()), *([table.bound.parent] if table.bound else ())]
+    parents = [parent.type_oid for parent in map(catalog.table_by_id, above) if parent is not None]
+    return list(dict.fromkeys([*parents, *(far for parent in parents for far in ancestor_types(catalog, parent))]))
 
 
 def attnums_by_name(table: Table, other: Table) -> dict[int, int]:

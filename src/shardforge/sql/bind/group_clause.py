@@ -42,7 +42,7 @@ def _offsets(scope: Scope, node: Node, targets: list[Target], keys: Keys) -> lis
     target = find_target(scope, node, list(targets), "group")
     target.expression = resolve_unknown(scope, target.expression, target.location)
     require_equality(scope, target.expression.type, location_of(node))
-    return [keys.add(target)]
+    return [keys.add(target, listed=any(target is entry for entry in targets))]
 
 
 def _sets(scope: Scope, node: Node, targets: list[Target], keys: Keys) -> list[Set]:

@@ -39,22 +39,28 @@ class Keys:
 
     def __init__(self) -> None:
         self.expressions: list[Expression] = []
+        self._entries: dict[int, Target] = {}
+        """By offset: the entry of the select list that the key was named as."""
 
-    def add(self, target: Target) -> int:
-        """The offset of the key that an entry of the select list is.
+    def add(self, target: Target, *, listed: bool) -> int:
+        """The offset of the key that an expression is. `listed`: it is an entry of the select list.
 
         A constant is a key as that entry alone: it stays itself in all other expressions, where a grouping set
-        without the key would make it NULL.
+        without the key would make it NULL. So is the second of two equal entries, which other sets may have.
         """
         if target.key is not None:
             return target.key
-        constant = _is_constant(target.expression)
+        alone = _is_constant(target.expression)
         for offset, known in enumerate(self.expressions):
-            if not constant and same(known, target.expression):
-                return offset
+            if not alone and same(known, target.expression):
+                if not listed or self._entries.get(offset, target) is target:
+                    return offset
+                alone = True
         self.expressions.append(target.expression)
         offset = len(self.expressions) - 1
-        if constant:
+        if listed:
+            self._entries[offset] = target
+        if alone:
             target.key = offset
         return offset
 
@@ -94,7 +100,7 @@ class Regrouping:
         self.scope = scope
         self.keys = [(scope.shared.new_column(), key) for key in keys]
         self.sets = sets
-        self._plain = {key.column: column for column, key in self.keys if isinstance(key, ColumnRef)}
+        self._plain = {key.column: column for column, key in reversed(self.keys) if isinstance(key, ColumnRef)}
         self._complex = [(c, key) for c, key in self.keys if not isinstance(key, ColumnRef) and not _is_constant(key)]
         self._extra: dict[ColumnId, ColumnId] = {}
         self._made: set[ColumnId] = {column for column, _ in self.keys}

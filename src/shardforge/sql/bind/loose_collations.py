@@ -21,14 +21,14 @@ from shardforge.sql.types.registry import is_array, is_row_type
 _EQUAL, _UNEQUAL = 1948, 1953
 """The comparisons of bytea."""
 _BYTEA_ARRAY: Final = 1001
-_OF_KEYS: Final = {67: _EQUAL, 157: _UNEQUAL, 1048: _EQUAL, 1053: _UNEQUAL}
-"""By the comparisons of text and character: those of their keys."""
+_OF_KEYS: Final = dict.fromkeys((67, 1048, 62, 240, 247), _EQUAL) | dict.fromkeys((157, 1053, 659, 245, 252), _UNEQUAL)
+"""By the comparisons of text, character and name: those of their keys."""
 _MIN: Final = {oids.BPCHAR: 2245}
 _MIN_OF_TEXT: Final = 2145
 
 _SEARCHES: Final = "substring searches"
 _PATTERNS: Final = {
-    **dict.fromkeys(("textlike", "textnlike", "bpcharlike", "bpcharnlike"), "LIKE"),
+    **dict.fromkeys(("textlike", "textnlike", "bpcharlike", "bpcharnlike", "namelike", "namenlike"), "LIKE"),
     **dict.fromkeys(("texticlike", "texticnlike", "bpchariclike", "bpcharicnlike"), "ILIKE"),
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with"), _SEARCHES),
     **dict.fromkeys(("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null"), _SEARCHES),

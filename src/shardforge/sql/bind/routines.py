@@ -12,7 +12,10 @@ from typing import Any, Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.extensions import sources, stored_name
+from shardforge.sql.bind.families import ancestor_types
+from shardforge.sql.bind.pathways import can_coerce_all
 from shardforge.sql.bind.resolution import (
+    AMBIGUOUS,
     MISSING,
     Ambiguous,
     FunctionCandidate,
@@ -99,4 +102,14 @@ def resolve(
         shipped = function_candidates(name[-1], len(actual), names, expand, among)
         for one in (*shipped, *deduplicated([one for one in usable if one is not None])):
             by_types.setdefault(one.types, one)
-    return choose(actual, list(by_types.values()))
+    found = choose(actual, list(by_types.values()))
+    if found is not MISSING:
+        return found
+    # A child table's row may stand for its parent's.
+    taken = [[given, *ancestor_types(catalog, given)] for given in actual]
+    fitting = [
+        one
+        for one in by_types.values()
+        if can_coerce_all([own if own in kin else kin[0] for own, kin in zip(one.types, taken, strict=True)], one.types)
+    ]
+    return MISSING if not fitting else fitting[0] if len(fitting) == 1 and not fitting[0].has_twin else AMBIGUOUS

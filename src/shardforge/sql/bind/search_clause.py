@@ -11,7 +11,7 @@ Source: PostgreSQL 15, src/backend/rewrite/rewriteSearchCycle.c.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql.bind.names import column_name
@@ -97,6 +97,31 @@ def _alias(items: Any, name: str) -> str | None:
     return None
 
 
+def _item_names(items: Any) -> Iterator[str | None]:
+    """What the items of FROM are called; None for one that has no name, or that merges columns."""
+    for item in items:
+        ((kind, node),) = item.items()
+        if kind == "JoinExpr" and not node.keys() & {"usingClause", "isNatural", "alias"}:
+            yield from _item_names((node["larg"], node["rarg"]))
+        else:
+            yield node.get("alias", {}).get("aliasname") or node.get("relname")
+
+
+def _without_star(target: Node, step: Node, alias: str, names: list[str]) -> list[Node]:
+    """An entry of the recursive term's select list. A star there does not stand for the added columns."""
+    fields = target["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [{}])
+    if "A_Star" not in fields[-1] or len(fields) > 2:
+        return [target]
+    items = [fields[0]["String"]["sval"]] if len(fields) == 2 else list(_item_names(step["fromClause"]))
+    if alias not in items or None in items:
+        return [target]
+    entries: list[Node] = []
+    for item in items:
+        star = {"ColumnRef": {"fields": [_string(str(item)), fields[-1]]}}
+        entries += [_column(alias, name) for name in names] if item == alias else [star]
+    return list(map(_target, entries))
+
+
 def without_clauses(node: Node, error: Raise) -> Node:
     """The CommonTableExpr without SEARCH and CYCLE. Raises what `error` makes of a message and an SQLSTATE."""
     name, query = node["ctename"], node["ctequery"].get("SelectStmt", {})
@@ -131,7 +156,8 @@ def without_clauses(node: Node, error: Raise) -> Node:
         }
 
     step = query["rarg"]
-    step = {**step, "targetList": step["targetList"] + [_target(_column(alias, column.name)) for column in added]}
+    written = [entry for target in step["targetList"] for entry in _without_star(target, step, alias, names)]
+    step = {**step, "targetList": written + [_target(_column(alias, column.name)) for column in added]}
     if "cycle_clause" in node:
         clause = node["cycle_clause"]
         goes_on = _operation("<>", _column(alias, clause["cycle_mark_column"]), clause["cycle_mark_value"])

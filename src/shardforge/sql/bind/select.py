@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/backend/parser/analyze.c (transformSelectStmt, transf
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from shardforge.sql.bind.arrays import bind_row_items
 from shardforge.sql.bind.casts import (
@@ -34,6 +34,7 @@ from shardforge.sql.bind.targets import (
     resolve_unknown_targets,
 )
 from shardforge.sql.bind.tree import (
+    Collated,
     ColumnId,
     ColumnRef,
     Const,
@@ -387,7 +388,7 @@ def _top(select: Select, relation: Relation) -> Query:
         relation = ProjectSet(relation, outputs) if scope.has_srf else Project(relation, outputs)
     if select.distinct:
         relation = Distinct(relation)
-    keys = [SortKey(_output(target), key.descending, key.nulls_first) for target, key in select.sort]
+    keys = [_over_output(key, target) for target, key in select.sort]
     if select.distinct_on and not keys:
         keys = [_default_key(scope, target) for target in select.distinct_on]
     if keys:
@@ -415,6 +416,12 @@ def _sets_last(select: Select) -> bool:
 def _default_key(scope: Scope, target: Target) -> SortKey:
     require_order(scope, target.expression.type, target.location)
     return SortKey(_output(target), False, False)
+
+
+def _over_output(key: SortKey, target: Target) -> SortKey:
+    """A key over the column that its expression has become, with the collation that it names."""
+    column, named = _output(target), key.expression
+    return replace(key, expression=replace(named, arg=column) if isinstance(named, Collated) else column)
 
 
 def _output(target: Target) -> ColumnRef:

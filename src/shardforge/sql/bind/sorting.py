@@ -12,7 +12,7 @@ from shardforge.sql.bind.casts import type_name
 from shardforge.sql.bind.pathways import element_of
 from shardforge.sql.bind.resolution import resolve_operator
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import Expression, SortKey
+from shardforge.sql.bind.tree import Collated, Expression, SortKey
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 
@@ -65,14 +65,17 @@ def sort_key(scope: Scope, expression: Expression, node: Node, location: int | N
     descending = direction == "SORTBY_DESC"
     if direction == "SORTBY_USING":
         operator = node["useOp"][-1]["String"]["sval"]
-        if operator not in ("<", ">"):
+        by_bytes = operator in ("~<~", "~>~") and expression.type in (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
+        if by_bytes and scope.shared.by_language:
+            expression = Collated(expression, "C", expression.type, expression.typmod)
+        if operator not in ("<", ">") and not by_bytes:
             raise scope.shared.error(
                 f"operator {operator} is not a valid ordering operator",
                 "42809",
                 location,
                 hint='Ordering operators must be "<" or ">" members of btree operator families.',
             )
-        descending = operator == ">"
+        descending = ">" in operator
     require_order(scope, expression.type, location)
     nulls = node.get("sortby_nulls", "SORTBY_NULLS_DEFAULT")
     nulls_first = descending if nulls == "SORTBY_NULLS_DEFAULT" else nulls == "SORTBY_NULLS_FIRST"

@@ -21,6 +21,7 @@ from shardforge.sql.bind.pathways import can_coerce, element_of, part_of
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Const, Expression, Subscript
 from shardforge.sql.types import oids
+from shardforge.sql.types.array import MAX_DIMENSIONS, too_many_dimensions
 
 _HSTORE_TEXT: Final = 14306
 """pg_proc's oid of fetchval(hstore, text)."""
@@ -47,6 +48,8 @@ def subscript(scope: Scope, base: Expression, steps: list[Node], location: int |
     is_slice = any(step.get("is_slice") for step in steps)
     if is_slice and not element_of(base.type):
         raise scope.shared.error("slices of fixed-length arrays not implemented", "0A000", location)
+    if len(steps) > MAX_DIMENSIONS:
+        raise too_many_dimensions(len(steps))
     pairs = bind_steps(scope, steps)
     result = base.type if is_slice else element
     return Subscript(base, pairs, is_slice, result, base.typmod)

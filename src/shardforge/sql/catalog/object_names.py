@@ -136,7 +136,7 @@ def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], searc
     found = object_named(catalog, Collation, names, search_path)
     if found.id < FIRST_USER_OID:
         return found.name
-    locale = found.locale if found.provider == "i" else locale_of(found.locale or "")
+    locale = (found.locale or "und") if found.provider == "i" else locale_of(found.locale or "")
     return reference(found.id, locale or "", deterministic=found.deterministic)
 
 

@@ -27,7 +27,7 @@ from shardforge.sql.ddl.definition import check_collation, sort_keys_of
 from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import checked_name, find, find_table, schema_of, strings
 from shardforge.sql.ddl.partition_keys import check_unique
-from shardforge.sql.ddl.storage_options import kept, read_options
+from shardforge.sql.ddl.storage_options import check_class_options, kept, read_options
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
@@ -167,6 +167,7 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
     if method in ("btree", "hash") and expression is None:
         part = replace(part, sort_keys=sort_keys_of(part.collation or collation_below(table, part)))
     if "opclass" in node:
+        check_class_options(node.get("opclassopts", []))
         named = class_named(method, strings(node["opclass"])[-1], type_oid, sources)
         part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)
     return part

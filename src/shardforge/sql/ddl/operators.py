@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
+from shardforge.sql.bind.pathways import can_coerce_all
 from shardforge.sql.bind.polymorphic import TYPES
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
@@ -105,9 +106,9 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
             if schema is not None and known.routine.schema_id == schema.id and known.row.proargtypes == types:
                 return known.routine
     for row in pgdata.procs_named(name):
-        pairs = zip(row.proargtypes, types, strict=False)
-        fits = len(row.proargtypes) == len(types) and all(declared in (given, *TYPES) for declared, given in pairs)
-        if fits and schema_name in (None, "pg_catalog"):
+        pairs = zip(types, row.proargtypes, strict=False)
+        fits = len(row.proargtypes) == len(types) and all(declared in (given, *TYPES) for given, declared in pairs)
+        if fits and can_coerce_all(types, row.proargtypes) and schema_name in (None, "pg_catalog"):
             return carrier(ddl, row.oid)
     arguments = ", ".join(format_type(oid, None) for oid in types)
     raise QueryError(f"function {shown(schema_name, name)}({arguments}) does not exist", "42883")

@@ -58,6 +58,13 @@ _TABLE: Final[dict[str, _Kind]] = {
     "shard_key": None,
     "sharding": None,
 }
+_OF_CLASSES: Final[dict[str, _Kind]] = {
+    "siglen": _Integer(1, 2024),
+    "numranges": _Integer(1, 252),
+    "values_per_range": _Integer(8, 256),
+    "n_distinct_per_range": _Real(-1, _INT_MAX),
+    "false_positive_rate": _Real(0.0001, 0.25),
+}
 _INDEX: Final[dict[str, _Kind]] = {
     "fillfactor": _Integer(10, 100),
     "deduplicate_items": _BOOLEANS,
@@ -119,6 +126,17 @@ def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
         found[name] = option_text(element.get("arg"))
         _check_value(name, found[name], known[name])
     return found
+
+
+def check_class_options(options: list[Node]) -> None:
+    """The options of an index column's operator class, which change nothing here. Raises: 22023."""
+    names = [option["DefElem"]["defname"] for option in options]
+    for name, option in zip(names, options, strict=True):
+        if name not in _OF_CLASSES:
+            raise QueryError(f'unrecognized parameter "{name}"', "22023")
+        if names.count(name) > 1:
+            raise QueryError(f'parameter "{name}" specified more than once', "22023")
+        _check_value(name, option_text(option["DefElem"].get("arg")), _OF_CLASSES[name])
 
 
 def _check_value(name: str, value: str, kind: _Kind) -> None:

@@ -199,7 +199,7 @@ def numeric_trunc(a: Decimal, scale: int) -> Decimal:
 
 
 def _to_scale(a: Decimal, scale: int, rounding: str) -> Decimal:
-    scale = max(-WEIGHT_MAX, min(scale, SCALE_MAX))
+    scale = max(-WEIGHT_MAX - 1, min(scale, SCALE_MAX))
     return checked(a.quantize(Decimal((0, (1,), -scale)), rounding=rounding, context=EXACT))
 
 

@@ -252,7 +252,7 @@ def variance(count: int, total: Decimal, squares: Decimal, *, sample: bool, root
     if not (total.is_finite() and squares.is_finite()):
         return NAN
     n = Decimal(count)
-    numerator = EXACT.subtract(numeric_mul(n, squares), numeric_mul(total, total))
+    numerator = EXACT.subtract(EXACT.multiply(n, squares), EXACT.multiply(total, total))
     return variance_of(numerator, numeric_mul(n, Decimal(count - 1) if sample else n), root=root)
 
 

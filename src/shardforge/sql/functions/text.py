@@ -16,6 +16,8 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.strings import (
     bpchar_coercion,
+    format_char,
+    parse_char,
     same,
     truncated_name,
     varchar_coercion,
@@ -290,7 +292,8 @@ def concatenate(a: Any, b: Any) -> Any:
 
 # ---------------------------------------------------------------- conversions between string types
 
-implements("name_text", "name_bpchar", "char_text", "char_bpchar")(same)
+implements("name_text", "name_bpchar")(same)
+implements("char_text", "char_bpchar")(format_char)
 implements("bpcharlen")(lambda text: len(rtrim(text)))
 implements("text_name")(truncated_name)
 implements("bpchar_name")(lambda text: truncated_name(rtrim(text)))
@@ -299,8 +302,6 @@ implements("bpchar_name")(lambda text: truncated_name(rtrim(text)))
 @implements("text_char")
 def text_char(text: str) -> str:
     """The first byte."""
-    from shardforge.sql.types.strings import parse_char
-
     return parse_char(text)
 
 
@@ -374,5 +375,5 @@ def _code_point(digits: str | None) -> int:
         )
     code = int(digits, 16)
     if code == 0 or code > 0x10FFFF:
-        raise QueryError("invalid Unicode code point: %04X" % code, "42601")  # noqa: UP031
+        raise QueryError("invalid Unicode code point: %04X" % code, "22023")  # noqa: UP031
     return code

@@ -13,6 +13,7 @@ from functools import lru_cache, reduce
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
+from shardforge import copies
 from shardforge.chunks import frozen
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
@@ -315,29 +316,30 @@ def phraseto_tsquery(config: Configuration, text: str) -> str:
     return _finished(_joined(_words(config, text), "<>"))
 
 
-_WEB: Final = TokenPattern(r'\s*+(-*)(?:"([^"]*)"?|([^\s"]+))')
+_WEB_OR: Final = TokenPattern(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)")
+_WEB_OPERAND: Final = TokenPattern(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|([^\s"][^\s"!&|()<:]*+))')
+"""Signs that mean something in a tsquery end a word, and count as blanks."""
+_NEGATIONS_MAX: Final = 32
 
 
 def websearch_to_tsquery(config: Configuration, text: str) -> str:
     """As search engines read it: "a phrase", or, -not. Nothing is an error."""
     found: list[list[Query]] = [[]]
-    alternative = False
     at = count = 0
-    while part := _WEB.match(text, at):
+    while part := _WEB_OPERAND.match(text, at):
         breathe()
-        at, count = part.end(), count + 1
-        check_query_size(2 * count - 1)
-        minus, phrase, word = (group_of(part, number) for number in (1, 2, 3))
-        if len(word) == len("or") and word.lower() == "or" and not minus and found[-1]:
-            alternative = True
-            continue
+        before, phrase, word = (group_of(part, number) for number in (1, 2, 3))
+        minuses = copies.count(before, "-")
+        negations = minuses if minuses <= _NEGATIONS_MAX else minuses % 2
+        at, count = part.end(), count + 2 + negations
+        check_query_size(count - 1)
         tree = _joined(_words(config, phrase or word), "<>")
-        if minus:
+        for _ in range(negations):
             tree = Not(tree)
-        if alternative:
-            found.append([])
-            alternative = False
         found[-1].append(tree)
+        if alternative := _WEB_OR.match(text, at):
+            at = alternative.end()
+            found.append([])
     every = [reduce(lambda left, right: Both("&", left, right), parts) for parts in found if parts]
     return _finished(reduce(lambda left, right: Both("|", left, right), every) if every else None)
 

@@ -80,9 +80,9 @@ def _stop_words(name: str, files: Files) -> frozenset[str]:
 
 
 def _boolean(name: str, value: str) -> bool:
-    if value.lower() not in ("true", "on", "false", "off"):
+    if value.lower() not in ("true", "on", "1", "false", "off", "0"):
         raise QueryError(f"{name} requires a Boolean value", "42601")
-    return value.lower() in ("true", "on")
+    return value.lower() in ("true", "on", "1")
 
 
 def _read(options: Options, known: dict[str, str], what: str) -> dict[str, str]:

@@ -74,7 +74,21 @@ def _unsigned_parser(name: str, bits: int) -> Callable[[str], int]:
     return lambda text: parse_signed(text) % 2**bits  # -1 wraps, as strtoul does
 
 
-_parse_xid8 = _unsigned_parser("xid", 64)
+_IN_BASE = re.compile(r"\s*+(?:0[xX]([0-9a-fA-F]{1,16})|0([0-7]{1,21}))\s*+")
+
+
+def _transaction_parser(name: str) -> Callable[[str], int]:
+    """The number of a transaction may be written as in C: 0x2A, 052."""
+    decimal = _unsigned_parser(name, 64)
+
+    def parse(text: str) -> int:
+        found = _IN_BASE.fullmatch(shortened(text))
+        return decimal(text) if found is None else int(found[1], 16) if found[1] else int(found[2], 8)
+
+    return parse
+
+
+_parse_xid8 = _transaction_parser("xid")
 
 
 def _binary(layout: str) -> tuple[Callable[[bytes], int], Callable[[int], bytes]]:
@@ -264,7 +278,7 @@ CODECS = (
     _integer_codec(oids.OID, _parse_oid, "!I"),
     _integer_codec(oids.XID, lambda text: _parse_xid8(text) % 2**32, "!I"),  # the low bits of a transaction's number
     _integer_codec(oids.CID, _unsigned_parser("cid", 32), "!I"),
-    _integer_codec(oids.XID8, _unsigned_parser("xid8", 64), "!Q"),
+    _integer_codec(oids.XID8, _transaction_parser("xid8"), "!Q"),
     _reg_codec(oids.REGPROC, "regproc"),
     _reg_codec(oids.REGPROCEDURE, "regprocedure"),
     _reg_codec(oids.REGOPER, "regoper"),
