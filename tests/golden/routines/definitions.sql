@@ -18,6 +18,8 @@ CREATE TABLE sale (id int, item_id int, day date, count smallint, note text)
 ---
 CREATE TABLE kit.sale (id bigint, extra text)
 ---
+CREATE TABLE plain (n int, word text)
+---
 CREATE FUNCTION kit.scaled(n numeric, by int DEFAULT 2) RETURNS numeric LANGUAGE sql AS 'SELECT n * by'
 ---
 CREATE FUNCTION total(VARIADIC n numeric[]) RETURNS numeric LANGUAGE sql AS 'SELECT n[1]'
@@ -197,6 +199,10 @@ CREATE FUNCTION short(a text, d date, p pair) RETURNS bool RETURN a = 'x' AND $2
 CREATE PROCEDURE long(n int) LANGUAGE sql BEGIN ATOMIC INSERT INTO item VALUES (n, 'a'); SELECT n + 1, id FROM item; DELETE FROM public.sale WHERE id = n; END
 ---
 SELECT pg_get_functiondef('short'::regproc), pg_get_function_sqlbody('long'::regproc)
+---
+CREATE PROCEDURE merging() LANGUAGE sql BEGIN ATOMIC MERGE INTO plain t USING item ON item.id = t.n WHEN MATCHED AND name IS NULL THEN DELETE WHEN MATCHED THEN UPDATE SET word = 'a' WHEN NOT MATCHED AND id > 1 THEN INSERT DEFAULT VALUES WHEN NOT MATCHED AND id > 0 THEN DO NOTHING WHEN NOT MATCHED THEN INSERT VALUES (id, name); END
+---
+SELECT pg_get_function_sqlbody('merging'::regproc)
 ---
 SET search_path = ''
 ---

@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.integers import regoperator_text
 from shardforge.sql.types.registry import UNNAMED
 from shardforge.sql.types.textsearch_names import PARSER, TEMPLATES
@@ -73,6 +74,17 @@ def _rule(catalog: CatalogFunctions, oid: int) -> str | None:
     for relation, _ in catalog.snapshot.queries():
         if rewrite_oid(relation.id) == oid:
             return f"rule _RETURN on {_relation(catalog, relation.id)}"
+    for relation, rule in ruled(catalog.snapshot):
+        if rule.oid == oid:
+            return f"rule {rule.name} on {_relation(catalog, relation.id)}"
+    return None
+
+
+def _policy(catalog: CatalogFunctions, oid: int) -> str | None:
+    for table in catalog.snapshot.tables():
+        for policy in table.policies:
+            if policy.oid == oid:
+                return f"policy {policy.name} on {_relation(catalog, table.id)}"
     return None
 
 
@@ -177,6 +189,7 @@ _KINDS: Final[dict[str, Callable[[CatalogFunctions, int], str | None]]] = {
     "pg_opclass": _class,
     "pg_operator": _operator,
     "pg_opfamily": _family,
+    "pg_policy": _policy,
     "pg_proc": _function,
     "pg_rewrite": _rule,
     "pg_statistic_ext": _object,

@@ -41,7 +41,6 @@ EMPTY: Final = frozenset(
         "pg_replication_slots",
         "pg_seclabel",
         "pg_seclabels",
-        "pg_shdepend",
         "pg_shseclabel",
         "pg_stat_progress_analyze",
         "pg_stat_progress_basebackup",

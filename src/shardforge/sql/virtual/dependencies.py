@@ -1,39 +1,48 @@
-"""pg_depend: what must be there before something else. pg_dump orders its output by it."""
+"""pg_depend and pg_shdepend: what must be there before something else. pg_dump orders its output by the first."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import Extension, Routine, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Extension, Routine, Sequence, Table, View
+from shardforge.sql.catalog.grants import AccessList
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.routine_parts import Uses
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below
+from shardforge.sql.stored.definitions import columns_in
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.relations import (
     ATTRDEF,
+    AUTHID,
     CAST,
     CLASS,
     COLLATION,
     CONSTRAINT,
+    DATABASE,
+    DEFAULT_ACL,
     EXTENDED_STATISTICS,
     EXTENSION,
     NAMESPACE,
     OPCLASS,
     OPERATOR,
     OPFAMILY,
+    POLICY,
     PROC,
     REWRITE,
     SEARCH_CONFIGURATION,
     SEARCH_DICTIONARY,
     SEARCH_TEMPLATE,
     TABLES,
+    TRIGGER,
     TYPE,
     default_oid,
     live,
@@ -86,16 +95,9 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
     for relation, view in ctx.snapshot.queries():
         rule = rewrite_oid(relation.id)
         yield _depends(REWRITE, rule, CLASS, relation.id, "i")
-        for oid in view.depends_on:
-            yield _depends(REWRITE, rule, CLASS, oid, "n")
+        yield from _query_depends(ctx, REWRITE, rule, view)
         for key in meaning(ctx, relation.id, view).keys:
             yield _depends(REWRITE, rule, CONSTRAINT, key, "n")
-        for table_id, column_id in view.depends_on_columns:
-            yield _depends(REWRITE, rule, CLASS, table_id, "n", refsub=column_id)
-        for used in view.depends_on_types:
-            known_object = ctx.snapshot.objects.get(used)
-            if known_object is not None:
-                yield _depends(REWRITE, rule, TABLES[type(known_object)], used, "n")
     for named in ctx.snapshot.objects:
         yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
         if isinstance(named, ExtendedStatistics):
@@ -106,6 +108,7 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
         for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
             yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
     yield from _rule_depends(ctx)
+    yield from _trigger_depends(ctx)
     yield from _extension_depends(ctx)
     yield from _type_depends(ctx)
 
@@ -134,10 +137,42 @@ def _type_depends(ctx: VirtualContext) -> Iterator[Record]:
 def _rule_depends(ctx: VirtualContext) -> Iterator[Record]:
     for relation, rule in ruled(ctx.snapshot):
         yield _depends(REWRITE, rule.oid, CLASS, relation.id, "a")
-        for used in rule.depends_on:
-            yield _depends(REWRITE, rule.oid, CLASS, used, "n")
-        for table_id, column_id in rule.depends_on_columns:
-            yield _depends(REWRITE, rule.oid, CLASS, table_id, "n", refsub=column_id)
+        uses = Uses(rule.depends_on, rule.depends_on_columns, rule.depends_on_types)
+        yield from _uses(ctx, REWRITE, rule.oid, uses)
+
+
+def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
+    for relation in ctx.snapshot.triggered():
+        for trigger in relation.triggers:
+            yield _depends(TRIGGER, trigger.oid, CLASS, relation.id, "a")
+            columns = tuple((relation.id, column_id) for column_id in trigger.columns)
+            yield from _uses(ctx, TRIGGER, trigger.oid, Uses((), columns, (trigger.routine,)))
+            yield from _calls(ctx, TRIGGER, trigger.oid, trigger.condition)
+            if trigger.constraint:
+                yield _depends(CONSTRAINT, trigger.oid, TRIGGER, trigger.oid, "i")
+                yield _depends(CONSTRAINT, trigger.oid, CLASS, relation.id, "a")
+
+
+def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own_table: int = 0) -> Iterator[Record]:
+    """What the query of a view or policy names. A policy's `own_table` counts only by its columns."""
+    relations = tuple(used for used in query.depends_on if used != own_table)
+    others = (*query.depends_on_types, *query.depends_on_routines)
+    return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others))
+
+
+def _uses(ctx: VirtualContext, classid: int, oid: int, uses: Uses) -> Iterator[Record]:
+    """What a definition names. A relation is listed as a whole only if none of its columns is."""
+    with_columns = {relation for relation, _ in uses.columns}
+    for relation, column in (*uses.columns, *((one, 0) for one in uses.relations if one not in with_columns)):
+        yield _depends(classid, oid, CLASS, relation, "n", refsub=column)
+    for used in uses.others:
+        named = ctx.snapshot.objects.get(used)
+        if named is not None:
+            yield _depends(classid, oid, TABLES[type(named)], used, "n")
+        elif ctx.snapshot.routines.get(used) is not None:
+            yield _depends(classid, oid, PROC, used, "n")
+        elif ctx.snapshot.type_by_id(used) is not None:
+            yield _depends(classid, oid, TYPE, used, "n")
 
 
 def _calls(ctx: VirtualContext, classid: int, oid: int, text: str | None) -> Iterator[Record]:
@@ -192,14 +227,8 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
     for oid in dict.fromkeys([*(parameter.type_oid for parameter in routine.parameters), routine.result_type]):
         for used in type_below(oid) or ([oid] if ctx.snapshot.row_type(oid) is not None else []):
             yield _depends(PROC, routine.id, TYPE, used, "n")
-    uses = routine.uses
-    if uses is not None:
-        with_columns = {relation for relation, _ in uses.columns}
-        for relation, column in (*uses.columns, *((one, 0) for one in uses.relations if one not in with_columns)):
-            yield _depends(PROC, routine.id, CLASS, relation, "n", refsub=column)
-        for used in uses.others:
-            if ctx.snapshot.routines.get(used) is not None:
-                yield _depends(PROC, routine.id, PROC, used, "n")
+    if routine.uses is not None:
+        yield from _uses(ctx, PROC, routine.id, routine.uses)
     domains = {parameter.domain & ~1 for parameter in routine.parameters} | {routine.result_domain & ~1}
     for domain in sorted(domains - {0}):
         yield _depends(PROC, routine.id, TYPE, domain, "n")
@@ -243,15 +272,25 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
             owner, owner_class = index.constraint_oid, CONSTRAINT
         else:
             owner, owner_class = index.id, CLASS
+        texts = [text for text in (*(part.expression for part in index.columns), index.predicate) if text is not None]
+        plain = {part.column_id for part in index.columns if part.column_id} | set(index.include)
+        computed = {column_id for text in texts for column_id in columns_in(table, text)}
+        for column_id in sorted((plain or {0}) | computed):
+            yield _depends(owner_class, owner, CLASS, table.id, "a", refsub=column_id)
         for part in index.columns:
-            if part.column_id:
-                yield _depends(owner_class, owner, CLASS, table.id, "a", refsub=part.column_id)
             if own_oid(part.collation):
                 yield _depends(owner_class, owner, COLLATION, own_oid(part.collation), "n")
-            yield from _calls(ctx, owner_class, owner, part.expression)
+        yield from _calls(ctx, owner_class, owner, " ".join(texts))
     for check in table.checks:
-        yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "a")
+        for column_id in sorted(columns_in(table, check.expression)) or (0,):
+            yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "a", refsub=column_id)
+            if column_id:
+                yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "n", refsub=column_id)
         yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
+    for policy in table.policies:
+        yield _depends(POLICY, policy.oid, CLASS, table.id, "a")
+        for query in filter(None, (policy.using, policy.check)):
+            yield from _query_depends(ctx, POLICY, policy.oid, query, table.id)
     for key in table.foreign_keys:
         for column_id in key.columns:
             yield _depends(CONSTRAINT, key.oid, CLASS, table.id, "a", refsub=column_id)
@@ -261,3 +300,43 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
         relied_on = None if target is None else referenced_index(target, key.target_columns)
         if relied_on is not None:
             yield _depends(CONSTRAINT, key.oid, CLASS, relied_on.id, "n")
+
+
+@rows_of("pg_shdepend")
+def pg_shdepend(ctx: VirtualContext) -> Iterator[Record]:
+    """The owners, grantees and roles of policies in this database, and of all databases themselves.
+
+    The roles that every cluster has are left out, as they cannot be dropped.
+    """
+    for classid, oid, sub, kind, roles in _role_uses(ctx.snapshot):
+        for role in sorted(roles):
+            if role >= FIRST_USER_OID:
+                database = 0 if classid == DATABASE else ctx.snapshot.database.id
+                yield {"dbid": database, **_depends(classid, oid, AUTHID, role, kind, sub)}
+
+
+def _role_uses(snapshot: CatalogSnapshot) -> Iterator[tuple[int, int, int, str, set[int]]]:
+    """(catalog, oid, column, kind of dependency, roles)"""
+    owned: list[tuple[int, Iterable[Any]]] = [
+        (CLASS, snapshot.relations()),
+        (PROC, (known.routine for known in snapshot.routines)),
+        (TYPE, snapshot.types()),
+        (NAMESPACE, snapshot.schemas()),
+        (EXTENSION, snapshot.extensions),
+        (DATABASE, snapshot.databases()),
+        *((TABLES[type(named)], (named,)) for named in snapshot.objects),
+    ]
+    for classid, objects in owned:
+        for found in objects:
+            yield classid, found.id, 0, "o", {found.owner}
+            for column, acl in {0: getattr(found, "acl", None), **getattr(found, "column_acls", {})}.items():
+                yield classid, found.id, column, "a", _named_in(acl) - {found.owner}
+    for table in snapshot.tables():
+        yield from ((POLICY, policy.oid, 0, "r", set(policy.roles)) for policy in table.policies)
+    for number, entry in enumerate(snapshot.database.default_acls, start=1):
+        yield DEFAULT_ACL, number, 0, "o", {entry.role}
+        yield DEFAULT_ACL, number, 0, "a", _named_in(entry.acl) - {entry.role}
+
+
+def _named_in(acl: AccessList) -> set[int]:
+    return {role for grant in acl or () for role in (grant.grantee, grant.grantor)}

@@ -46,7 +46,8 @@ def pg_tables(ctx: VirtualContext) -> Iterator[Record]:
             "tablename": table.name,
             "tableowner": owner_name(ctx, table.owner),
             "hasindexes": bool(visible_indexes(table)),
-            "hastriggers": bool(table.foreign_keys or table.referenced_by),
+            "hasrules": bool(table.rules),
+            "hastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
             "rowsecurity": table.row_security,
         }
 

@@ -12,7 +12,7 @@ from shardforge.sql.bind import BindEnvironment, NameUses
 from shardforge.sql.bind.families import has_children
 from shardforge.sql.bind.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.catalog.collations import collation_oid
+from shardforge.sql.catalog.collations import collatable, collation_oid
 from shardforge.sql.catalog.descriptors import (
     Column,
     CompositeType,
@@ -42,6 +42,7 @@ POLICY: Final = 3256
 NAMESPACE: Final = 2615
 DATABASE: Final = 1262
 AUTHID: Final = 1260
+DEFAULT_ACL: Final = 826
 TYPE: Final = 1247
 PROC: Final = 1255
 OPERATOR: Final = 2617
@@ -55,6 +56,8 @@ SEARCH_CONFIGURATION: Final = 3602
 SEARCH_DICTIONARY: Final = 3600
 SEARCH_TEMPLATE: Final = 3764
 EXTENDED_STATISTICS: Final = 3381
+_C: Final = 950
+"""The collation of the texts in catalog tables."""
 HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
@@ -277,7 +280,7 @@ def _attribute(relation_oid: int, number: int, name: str, type_oid: int, **field
 @cache
 def _system_attributes() -> tuple[Record, ...]:
     return tuple(
-        _attribute(t.id, c.id, c.name, c.type_oid, attnotnull=c.not_null)
+        _attribute(t.id, c.id, c.name, c.type_oid, attnotnull=c.not_null, attcollation=_C * collatable(c.type_oid))
         for t in all_tables().values()
         for c in t.columns
     )

@@ -33,6 +33,15 @@ _RANGES: Final = (
 )
 
 
+_ANALYZERS: Final = {
+    "array_in": "array_typanalyze",
+    "range_in": "range_typanalyze",
+    "multirange_in": "multirange_typanalyze",
+    "tsvectorin": "ts_typanalyze",
+}
+"""pg_type.typanalyze, by the type's input function."""
+
+
 @cache
 def function_named(name: str) -> int:
     """The oid of an internal function by its name; 0 for none."""
@@ -73,7 +82,7 @@ def _system_type(t: pgdata.TypeRow) -> Record:
         "typsend": function_named(t.typsend),
         "typmodin": function_named(t.typmodin),
         "typmodout": function_named(t.typmodout),
-        "typanalyze": 0,
+        "typanalyze": function_named(_ANALYZERS.get(t.typinput, "")),
         "typalign": t.typalign,
         "typstorage": t.typstorage,
         "typnotnull": False,
@@ -109,7 +118,7 @@ def _row_type(relation: Table | View | CompositeType, *, array: bool) -> Record:
         "typsend": function_named(f"{prefix}_send"),
         "typmodin": 0,
         "typmodout": 0,
-        "typanalyze": 0,
+        "typanalyze": function_named("array_typanalyze") if array else 0,
         "typalign": "d",
         "typstorage": "x",
         "typnotnull": False,
@@ -233,6 +242,8 @@ def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str 
         "typoutput": function_named("array_out"),
         "typreceive": function_named("array_recv"),
         "typsend": function_named("array_send"),
+        "typmodin": 0,
+        "typmodout": 0,
         "typanalyze": function_named("array_typanalyze"),
         "typstorage": "x",
     }

@@ -7,7 +7,7 @@ same under the reader's search path.
     state.py        dispatch, casts, parentheses, lines     terms.py           precedence
     scalars.py      constants, columns, CASE, ARRAY, ROW    comparisons.py     operators, IN, subqueries
     selects.py      queries and FROM                        function_calls.py  functions, aggregates, windows
-    changes.py      INSERT, UPDATE, DELETE                  range_names.py     names of FROM items and their columns
+    changes.py      INSERT, UPDATE, DELETE, MERGE           range_names.py     names of FROM items and their columns
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """

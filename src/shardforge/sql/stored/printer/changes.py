@@ -1,4 +1,4 @@
-"""Printing INSERT, UPDATE, DELETE and NOTIFY, as the actions of rules and in the bodies of routines.
+"""Printing INSERT, UPDATE, DELETE, MERGE and NOTIFY, as the actions of rules and in the bodies of routines.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_insert_query_def and its kin).
 """
@@ -17,6 +17,7 @@ from shardforge.sql.stored.printer.selects import (
     condition_text,
     from_text,
     lead,
+    names_text,
     outputs_of,
     outputs_text,
     query_text,
@@ -25,7 +26,7 @@ from shardforge.sql.stored.printer.selects import (
     statement,
     values_text,
 )
-from shardforge.sql.stored.printer.state import STEP, Printer, quoted
+from shardforge.sql.stored.printer.state import HALF_STEP, STEP, Printer, quoted
 from shardforge.sql.stored.printer.terms import Kind
 
 _OVERRIDING: Final = {
@@ -39,19 +40,24 @@ def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
     if kind == "NotifyStmt":
         payload = f", {quoted(node['payload'])}" if "payload" in node else ""
         return f"{p.line(inward=1)}NOTIFY {quote_identifier(node['conditionname'])}{payload}"
-    if kind not in ("InsertStmt", "UpdateStmt", "DeleteStmt"):
+    if kind not in ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt"):
         raise unsupported(f"printing {kind}")
     relation, alias = p.names.relations[id(node["relation"])][1], node["relation"].get("alias", {}).get("aliasname")
     written = alias or node["relation"]["relname"]
     rows = [(written, written), *([("excluded", "excluded")] if "onConflictClause" in node else [])]
     items: list[Node] = node.get("fromClause") or node.get("usingClause") or []
+    items = [node["sourceRelation"]] if kind == "MergeStmt" else items
     with statement(p, node, items, rows) as (level, text), p.indented(STEP):
         target, name = relation_text(p, node["relation"]), level.rows[written]
         if alias is not None or name != relation.name:
             target += f"{' AS' * (kind == 'InsertStmt')} {quote_identifier(name)}"
         text += lead(p)
-        if kind == "InsertStmt":
-            columns = [column.name for column in relation.columns if not column.dropped and not column.hidden]
+        columns = [column.name for column in relation.columns if not column.dropped and not column.hidden]
+        if kind == "MergeStmt":
+            text += f"MERGE INTO {target}{from_text(p, ' USING ', items)}"
+            text += condition_text(p, node, "joinCondition", " ON ", 2)
+            text += "".join(_when(p, item["MergeWhenClause"], columns) for item in node["mergeWhenClauses"])
+        elif kind == "InsertStmt":
             text += f"INSERT INTO {target} {_inserted(p, node, columns)}{_conflict(p, node.get('onConflictClause'))}"
         elif kind == "UpdateStmt":
             text += f"UPDATE {target} SET {_assignments(p, node['targetList'])}{from_text(p, ' FROM ', items)}"
@@ -62,6 +68,24 @@ def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
             outputs = outputs_of(p, node["returningClause"]["exprs"])
             text += outputs_text(p, p.clause(" RETURNING", 1), outputs, named=named)
         return text
+
+
+def _when(p: Printer, clause: Node, columns: Sequence[str]) -> str:
+    """A WHEN clause of MERGE."""
+    text = p.clause(" WHEN ", 2) + ("MATCHED" if clause["matchKind"] == "MERGE_WHEN_MATCHED" else "NOT MATCHED")
+    text += condition_text(p, clause, "condition", " AND ", 3) + p.clause(" THEN ", 3)
+    command = clause["commandType"].removeprefix("CMD_")
+    if command == "UPDATE":
+        return f"{text}UPDATE SET {_assignments(p, clause['targetList'])}"
+    if command != "INSERT":
+        return text + ("DO NOTHING" if command == "NOTHING" else command)
+    if "values" not in clause:
+        return f"{text}INSERT DEFAULT VALUES"
+    values = row_texts(p, {"List": {"items": clause["values"]}})
+    names = [_assigned(p, item["ResTarget"]) for item in clause.get("targetList", [])]
+    text += f"INSERT ({', '.join(names) or names_text(columns[: len(values)])}) "
+    text += _OVERRIDING.get(clause.get("override", ""), "")
+    return f"{text}{p.clause(' VALUES (', HALF_STEP)}{', '.join(values)})"
 
 
 def _assigned(p: Printer, target: Node) -> str:

@@ -1,0 +1,49 @@
+CREATE TYPE mood AS ENUM ('low')
+---
+CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 2'
+---
+CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'
+---
+CREATE TABLE t (a int, b int CONSTRAINT small CHECK (b < 9), c int)
+---
+CREATE TABLE other (x int, y text)
+---
+CREATE INDEX computed ON t (twice(a)) WHERE b > 0
+---
+CREATE INDEX covering ON t (a) INCLUDE (c)
+---
+CREATE VIEW v AS SELECT twice(a), 'low'::mood FROM t, other
+---
+CREATE POLICY p ON t USING (twice(c) IN (SELECT x FROM other))
+---
+CREATE TRIGGER changed AFTER UPDATE OF b ON t EXECUTE FUNCTION nothing()
+---
+CREATE CONSTRAINT TRIGGER later AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION nothing()
+---
+CREATE RULE r AS ON DELETE TO other DO DELETE FROM t WHERE a = twice(old.x)
+---
+SELECT pg_describe_object(classid, objid, objsubid), pg_describe_object(refclassid, refobjid, refobjsubid), deptype FROM pg_depend WHERE objid >= 16384 AND classid <> 'pg_type'::regclass AND refclassid NOT IN ('pg_namespace'::regclass, 'pg_language'::regclass) AND pg_describe_object(classid, objid, objsubid) NOT LIKE '%toast%' AND (refobjid, deptype) <> ('v'::regclass, 'n') ORDER BY 1, 2, 3
+---
+SELECT tablename, hasrules, hastriggers FROM pg_tables WHERE schemaname = 'public' ORDER BY 1
+---
+BEGIN
+---
+CREATE ROLE keeper
+---
+CREATE ROLE guest
+---
+ALTER TABLE other OWNER TO keeper
+---
+ALTER TYPE mood OWNER TO keeper
+---
+GRANT SELECT ON other TO guest
+---
+GRANT UPDATE (b) ON t TO guest
+---
+GRANT EXECUTE ON FUNCTION twice TO guest
+---
+ALTER POLICY p ON t TO guest
+---
+SELECT pg_describe_object(classid, objid, objsubid), refobjid::regrole, deptype FROM pg_shdepend WHERE refobjid IN ('keeper'::regrole, 'guest'::regrole) ORDER BY 1, 3
+---
+ROLLBACK
