@@ -176,31 +176,31 @@ create table brief as select 7 as id
 ---
 select (select count(*) from public.brief), (select count(*) from pg_temp.brief)
 ---
-create table box (id int, width int, depth int, color text)
+create table crate (id int, width int, depth int, color text)
 ---
-insert into box values (1, 2, 3, 'red')
+insert into crate values (1, 2, 3, 'red')
 ---
-create function boxes() returns setof box language sql as 'select * from box'
+create function crates() returns setof crate language sql as 'select * from crate'
 ---
-create view wide as select id, depth from boxes()
+create view wide as select id, depth from crates()
 ---
-create view colored as select (boxes()).color
+create view colored as select (crates()).color
 ---
-alter table box drop column depth
+alter table crate drop column depth
 ---
-alter table box drop column color
+alter table crate drop column color
 ---
-alter table box alter depth type bigint
+alter table crate alter depth type bigint
 ---
-alter table box rename depth to deepness
+alter table crate rename depth to deepness
 ---
-alter table box drop column width
+alter table crate drop column width
 ---
-alter table box rename color to paint
+alter table crate rename color to paint
 ---
 select * from wide, colored
 ---
-create view bare as select from box group by id
+create view bare as select from crate group by id
 ---
 select count(*) from bare
 ---
@@ -216,11 +216,11 @@ select enum_last(null::mood)
 ---
 rollback
 ---
-create materialized view ids as select id from box
+create materialized view ids as select id from crate
 ---
 create unique index on ids (id)
 ---
-insert into box select * from box
+insert into crate select * from crate
 ---
 refresh materialized view concurrently ids
 ---
@@ -238,12 +238,12 @@ create role reader
 ---
 grant create on schema public to reader
 ---
-grant select (id, tableoid) on box to reader
+grant select (id, tableoid) on crate to reader
 ---
 set role reader
 ---
-select distinct tableoid::regclass, has_column_privilege('box', 'tableoid', 'select') from box
+select distinct tableoid::regclass, has_column_privilege('crate', 'tableoid', 'select') from crate
 ---
-create table like_box (like box)
+create table like_crate (like crate)
 ---
 rollback

@@ -168,6 +168,8 @@ insert into bird values (null, 2, 'small')
 ---
 insert into bird values (1, 2, 'small')
 ---
+alter table bird drop constraint legged
+---
 alter table animal alter legs type text using legs || ' ' || size, drop column size
 ---
 select * from animal
@@ -239,3 +241,13 @@ insert into constant values (1) returning *
 drop operator class if exists absent using nowhere
 ---
 create schema if not exists filled create table inside (id int)
+---
+create table parcel (zone int, weight int, unit text) partition by list (zone)
+---
+create table parcel_near partition of parcel for values in (1)
+---
+insert into parcel values (1, 5, 'kg')
+---
+alter table parcel alter weight type text using weight || unit, drop column unit
+---
+select * from parcel

@@ -106,6 +106,8 @@ select attrelid::regclass::text, attname, atttypid::regtype from pg_attribute wh
 ---
 select reloftype::regtype from pg_class where relname = 'people'
 ---
+select is_typed, user_defined_type_name from information_schema.tables where table_name = 'people'
+---
 create table guests (like person, seat int)
 ---
 alter table guests of person

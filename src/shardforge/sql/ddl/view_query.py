@@ -330,7 +330,7 @@ class NameResolver:
         visible = alias.get("aliasname", old_name)
         if wanted and not given:
             self.former_names.add(f"{visible}()")
-        if not alias and (wanted or visible != made["relname"]):
+        if not alias and (wanted or visible != new_name):
             self.former_names.add(visible)
         if wanted:
             made["alias"] = {"aliasname": visible, "colnames": [{"String": {"sval": name}} for name in wanted]}

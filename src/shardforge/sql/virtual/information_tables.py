@@ -68,9 +68,21 @@ def tables(ctx: VirtualContext) -> Iterator[Record]:
                 "table_name": relation.name,
                 "table_type": kind,
                 "is_insertable_into": yes_no("i" in writable_events(ctx.snapshot, relation)),
-                "is_typed": "NO",
+                **_type_of_table(ctx, relation),
                 "commit_action": "PRESERVE" if temporary and is_table else None,
             }
+
+
+def _type_of_table(ctx: VirtualContext, relation: Table | View) -> Record:
+    found = ctx.snapshot.type_by_id(relation.of_type) if isinstance(relation, Table) and relation.of_type else None
+    if found is None:
+        return {"is_typed": "NO"}
+    return {
+        "is_typed": "YES",
+        "user_defined_type_catalog": ctx.snapshot.database.name,
+        "user_defined_type_schema": schema_name(ctx, found.schema_id),
+        "user_defined_type_name": found.name,
+    }
 
 
 @rows_of("views", INFORMATION)
