@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Awaitable, Callable
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import Restored
 from shardforge.backup.state import moment_of
-from shardforge.backup.transfer import PART_BYTES, again
+from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
 from shardforge.txn.history import Wanted
 from shardforge.v1 import database_pb2 as pb
@@ -24,6 +25,10 @@ Call = Callable[[str, object, float | None], Awaitable[Any]]
 """Makes a call of the API, given its name, its request and its timeout."""
 
 CALL_SECONDS = 60.0
+SLOW_BYTES_A_SECOND = 16_000
+"""A call gets the time in which its bytes arrive at this rate, on top of CALL_SECONDS."""
+SENT_BYTES = (16 << 20) - (64 << 10)
+"""A part is nearly as long as a request may be, because nodes of earlier releases take a catalog only in one piece."""
 
 
 class RemoteCluster:
@@ -64,26 +69,27 @@ class RemoteCluster:
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
         """See `Cluster`."""
-        request = pb.BeginRestoreRequest(
-            name=name, catalog=catalog, database=wanted.database, table=wanted.table, new_name=wanted.name
+        request = partial(
+            pb.BeginRestoreRequest, name=name, database=wanted.database, table=wanted.table, new_name=wanted.name
         )
-        answer = await self._call("BeginRestore", request, CALL_SECONDS)
+        answer = await self._send("BeginRestore", request, "catalog", catalog)
         return Landing([(span.start, span.end) for span in answer.spans], answer.position, list(answer.notices))
 
     async def write(self, name: str, data: bytes, position: bytes) -> None:
         """See `Cluster`."""
-        number = secrets.token_bytes(8)
-        for start in range(0, len(data), PART_BYTES):
-            end = min(len(data), start + PART_BYTES)
-            request = pb.WriteRestoreRequest(
-                name=name,
-                rows=data[start:end],
-                position=position,
-                list=number,
-                offset=start,
-                bytes_left=len(data) - end,
-            )
-            await self._call("WriteRestore", request, CALL_SECONDS)
+        await self._send("WriteRestore", partial(pb.WriteRestoreRequest, name=name, position=position), "rows", data)
+
+    async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
+        """Send a list in as many parts as it takes, each in `field` of a request; returns the last answer."""
+        number, start = secrets.token_bytes(8), 0
+        while True:
+            part = data[start : start + SENT_BYTES]
+            left = len(data) - start - len(part)
+            message = request(**{field: part}, list=number, offset=start, bytes_left=left)
+            answer = await self._call(call, message, CALL_SECONDS + len(part) / SLOW_BYTES_A_SECOND)
+            if not left:
+                return answer
+            start += len(part)
 
     async def finish_restore(self, name: str) -> None:
         """See `Cluster`."""

@@ -411,18 +411,24 @@ class ReadHistoryResponse(_message.Message):
     def __init__(self, versions: _Optional[bytes] = ..., page_bytes: _Optional[int] = ..., page_crc: _Optional[int] = ..., count: _Optional[int] = ..., first_key: _Optional[bytes] = ..., last_key: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., passed: _Optional[float] = ...) -> None: ...
 
 class BeginRestoreRequest(_message.Message):
-    __slots__ = ("name", "catalog", "database", "table", "new_name")
+    __slots__ = ("name", "catalog", "database", "table", "new_name", "list", "offset", "bytes_left")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CATALOG_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
     NEW_NAME_FIELD_NUMBER: _ClassVar[int]
+    LIST_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    BYTES_LEFT_FIELD_NUMBER: _ClassVar[int]
     name: str
     catalog: bytes
     database: str
     table: str
     new_name: str
-    def __init__(self, name: _Optional[str] = ..., catalog: _Optional[bytes] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ...) -> None: ...
+    list: bytes
+    offset: int
+    bytes_left: int
+    def __init__(self, name: _Optional[str] = ..., catalog: _Optional[bytes] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ..., list: _Optional[bytes] = ..., offset: _Optional[int] = ..., bytes_left: _Optional[int] = ...) -> None: ...
 
 class KeySpan(_message.Message):
     __slots__ = ("start", "end")

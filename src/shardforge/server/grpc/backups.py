@@ -36,7 +36,11 @@ class BackupCalls:
         self._cluster: LocalCluster | None = None
         parts = Parts()
         calls: dict[str, Call] = {**_CALLS}
-        calls |= {"ReadHistory": partial(_read, parts), "WriteRestore": partial(_write, parts)}
+        calls |= {
+            "ReadHistory": partial(_read, parts),
+            "BeginRestore": partial(_begin_restore, parts),
+            "WriteRestore": partial(_write, parts),
+        }
         self.calls: Mapping[str, Callable[[Instance, Caller, bytes], Awaitable[bytes]]] = {
             name: self._checked(call) for name, call in calls.items()
         }
@@ -142,10 +146,13 @@ async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     )
 
 
-async def _begin_restore(cluster: LocalCluster, data: bytes) -> bytes:
+async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.BeginRestoreRequest, data)
+    catalog = parts.joined(request.list, request.offset, request.catalog, request.bytes_left)
+    if catalog is None:
+        return b""
     wanted = Selection(request.database, request.table, request.new_name)
-    landing = await cluster.begin_restore(_name(request.name), request.catalog, wanted)
+    landing = await cluster.begin_restore(_name(request.name), catalog, wanted)
     return answer(
         pb.BeginRestoreResponse(
             spans=[pb.KeySpan(start=start, end=end) for start, end in landing.spans],
@@ -183,6 +190,5 @@ _CALLS: Mapping[str, Call] = {
     "HoldHistory": _hold,
     "KeepHistory": _keep,
     "ReleaseHistory": _release,
-    "BeginRestore": _begin_restore,
     "FinishRestore": _finish_restore,
 }
