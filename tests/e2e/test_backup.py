@@ -201,6 +201,17 @@ def _dump(server: ServerProcess, database: str) -> list[str]:
     return lines
 
 
+def test_a_catalog_longer_than_a_request_is_restored(fresh: ServerProcess, tmp_path: Path) -> None:
+    fresh.start()
+    with connect(f"127.0.0.1:{fresh.port}") as database:
+        database.execute("CREATE TABLE t AS SELECT 7 AS i")
+        for number in range(18):
+            database.execute(f"CREATE FUNCTION f{number}() RETURNS int LANGUAGE sql AS 'SELECT 1 -- {'x' * 2**20}'")
+        database.backup(tmp_path / "b")
+        database.restore(tmp_path / "b", database="shardforge", table="t", name="back")
+        assert database.execute("SELECT i FROM back").rows == [(7,)]
+
+
 def test_programs_back_up_and_restore(fresh: ServerProcess, tmp_path: Path) -> None:
     fresh.start()
     with fresh.connect() as connection:
@@ -215,6 +226,8 @@ def test_programs_back_up_and_restore(fresh: ServerProcess, tmp_path: Path) -> N
         assert database.backups(tmp_path / "b")[-1] == at
         restored = database.restore(tmp_path / "b", database="shardforge", table="t", name="empty")
         assert restored.rows == 0
+    (tmp_path / "b" / at.id / "manifest").write_bytes(b"")
+    assert f"shardforge: backup {at.id} is left out" in shardforge("backup", "list", tmp_path / "b")
     with grpc.insecure_channel(f"127.0.0.1:{fresh.port}") as channel:
         stub, place = DatabaseServiceStub(channel), str(tmp_path / "node")
         made = stub.CreateBackup(pb.CreateBackupRequest(destination=place, key=b"k" * 32), timeout=SECONDS_MAX)

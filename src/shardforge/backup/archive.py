@@ -5,19 +5,22 @@
     20261218T140307.123456Z/000001.sfb  its files (`blocks`)
     20261218T140307.123456Z/manifest    the backup: `Backup`, as JSON
 
-A backup without a manifest is none: whoever makes the next one goes on with it, or removes it.
+A backup without a manifest is none: whoever makes the next one goes on with it, or removes it. A backup whose
+manifest is damaged is left out, with a warning, and so are those that continue it.
 """
 
 from __future__ import annotations
 
+import logging
 import re
 import secrets
 from asyncio import gather, to_thread
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -35,6 +38,10 @@ _FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)/(\w+)(\.sfb)?$")
 _TAIL_BYTES: Final = 64 << 10
 """Read of a file at once, as its index is there."""
 _READ_AT_ONCE: Final = 16
+_UNREADABLE: Final = ("XX001", "42501")
+"""Errors that concern one object, such as a damaged or an archived one. Others may concern the whole place."""
+
+log = logging.getLogger("shardforge.backup")
 
 S = TypeVar("S")
 
@@ -114,6 +121,15 @@ class Backup(msgspec.Struct, frozen=True):
         return at == self.until or self.since <= at < self.until
 
 
+class Survey(NamedTuple):
+    """The finished backups at a place."""
+
+    usable: list[Backup]
+    """In order. The manifests of each, and of all that it continues, can be read."""
+    unusable: dict[str, str]
+    """Why each of the others cannot be restored, by its id."""
+
+
 def id_of(timestamp: Timestamp) -> str:
     """The name of a backup: the moment whose state it brings, in UTC."""
     return f"{datetime.fromtimestamp(timestamp // 1_000_000, UTC):%Y%m%dT%H%M%S}.{timestamp % 1_000_000:06}Z"
@@ -136,8 +152,9 @@ class Archive:
         self.codec = codec
         self.run = run
         self.token = token
-        self._known: dict[str, Backup] = {}
-        """Manifests that were read, as they never change."""
+        self._known: dict[tuple[str, int], Backup] = {}
+        """Manifests that were read, by name and size. Only damage changes one."""
+        self._warned: set[str] = set()
 
     @classmethod
     async def open(cls, place: Place, key: Path | bytes | None = None, *, create: bool = False) -> Archive:
@@ -147,10 +164,10 @@ class Archive:
         """
         secret = _secret(key) if isinstance(key, Path) else key
         data = await place.get(HEADER)
+        if data is None and create:
+            data = await _begin(place, secret)
         if data is None:
-            if not create:
-                raise QueryError("there is no backup at that place", "58P01")
-            return await cls._begin(place, secret)
+            raise QueryError("there is no backup at that place", "58P01")
         header = _read(data, Header, HEADER)
         if header.format > FORMAT:
             raise QueryError(
@@ -164,40 +181,57 @@ class Archive:
             return cls(place, header, Codec())
         if secret is None:
             raise QueryError("the backups there are encrypted", "28000", hint="Name their key with --key-file.")
-        codec = Codec.of_key(secret, bytes.fromhex(header.salt))
-        try:
-            codec.open(bytes.fromhex(header.check), header.place)
-        except StorageError:
-            raise QueryError("the key file is not the one of these backups", "28P01") from None
-        return cls(place, header, codec)
+        return cls(place, header, _codec_of(header, secret))
 
-    @classmethod
-    async def _begin(cls, place: Place, secret: bytes | None) -> Archive:
-        if await place.names():
-            raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
-        name, salt = secrets.token_hex(8), secrets.token_bytes(16)
-        if secret is None:
-            header, codec = Header(FORMAT, name), Codec()
-        else:
-            codec = Codec.of_key(secret, salt)
-            header = Header(FORMAT, name, True, salt.hex(), codec.seal(b"shardforge", name).hex())
-        await place.put(HEADER, msgspec.json.format(msgspec.json.encode(header)))
-        return cls(place, header, codec)
+    async def check_header(self) -> None:
+        """Raises StorageError 55006 if the header was replaced, as a store without conditional writes allows."""
+        data = await self.place.get(HEADER)
+        if data is not None and _read(data, Header, HEADER) != self.header:
+            raise StorageError("another first backup has taken the place", "55006", hint="Make this one again.")
 
     # ---- backups ---------------------------------------------------------------------------------
 
     async def backups(self) -> list[Backup]:
-        """The finished ones, in order."""
-        names = sorted(name for name in await self.place.names() if name.endswith("/manifest"))
-        for start in range(0, len(names), _READ_AT_ONCE):
-            some = [name for name in names[start : start + _READ_AT_ONCE] if name not in self._known]
-            for name, found in zip(some, await gather(*(self._document(name, Backup) for name in some)), strict=True):
-                if found is not None:
-                    self._known[name] = found
-        return [self._known[name] for name in names if name in self._known]
+        """The finished ones that can be restored, in order. Each of the others is logged once."""
+        usable, unusable = await self.survey()
+        for name in sorted(unusable.keys() - self._warned):
+            log.warning("backup %s is left out: %s", name, unusable[name])
+        self._warned = set(unusable)
+        return usable
 
-    async def unfinished(self) -> dict[str, Started]:
-        """Those that were begun and have no manifest, by their ids; what is left of others, removed."""
+    async def survey(self) -> Survey:
+        """Read the manifests of all finished backups."""
+        files = sorted(file for file in (await self.place.names()).items() if file[0].endswith("/manifest"))
+        usable: dict[str, Backup] = {}
+        unusable: dict[str, str] = {}
+        for start in range(0, len(files), _READ_AT_ONCE):
+            some = files[start : start + _READ_AT_ONCE]
+            for (name, _), found in zip(some, await gather(*map(self._manifest, some)), strict=True):
+                if isinstance(found, str):
+                    unusable[name.removesuffix("/manifest")] = found
+                elif found is not None and found.base and found.base not in usable:
+                    fault = "cannot be restored" if found.base in unusable else "is missing"
+                    unusable[found.id] = f"backup {found.base} {fault}, which {found.id} continues"
+                elif found is not None:
+                    usable[found.id] = found
+        return Survey(list(usable.values()), unusable)
+
+    async def _manifest(self, file: tuple[str, int]) -> Backup | str | None:
+        """The backup, or what is wrong with its manifest; None if it was removed meanwhile."""
+        if file in self._known:
+            return self._known[file]
+        name = file[0]
+        found = await self._document(name, Backup)
+        if isinstance(found, Backup):
+            if not (
+                0 < found.until < 2**57 and found.id == id_of(found.until) and name.endswith(f"{found.id}/manifest")
+            ):
+                return blocks.damaged(name).message
+            self._known[file] = found
+        return found
+
+    async def unfinished(self) -> dict[str, Started | None]:
+        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged."""
         folders: dict[str, set[str]] = {}
         for name in await self.place.names():
             match = _FOLDER.fullmatch(name)
@@ -207,10 +241,7 @@ class Archive:
         for folder, files in sorted(folders.items()):
             if "manifest" not in files:
                 started = await self._document(f"{folder}/started", Started)
-                if started is None:
-                    await self.remove(folder)
-                else:
-                    found[folder] = started
+                found[folder] = started if isinstance(started, Started) else None
         return found
 
     async def write(self, name: str, document: Started | Backup) -> None:
@@ -218,11 +249,24 @@ class Archive:
         data = msgspec.json.format(msgspec.json.encode(document))
         await self.place.put(name, self.codec.seal(data, name) if self.header.encrypted else data)
 
-    async def _document(self, name: str, kind: type[S]) -> S | None:
-        data = await self.place.get(name)
-        if data is None:
-            return None
-        return _read(self.codec.open(data, name) if self.header.encrypted else data, kind, name)
+    async def _document(self, name: str, kind: type[S]) -> S | str | None:
+        """The document, or why it cannot be read; None if there is none."""
+        try:
+            data = await self.place.get(name)
+            if data is None:
+                return None
+            return _read(self.codec.open(data, name) if self.header.encrypted else data, kind, name)
+        except StorageError as error:
+            if error.sqlstate not in _UNREADABLE:
+                raise
+            return error.message
+
+    async def discard(self, names: Sequence[str]) -> None:
+        """Remove files that no backup needs. Where deleting is not allowed they stay, and do no harm."""
+        try:
+            await self.place.delete(names)
+        except StorageError as error:
+            log.warning("%s", error.message)
 
     async def remove(self, backup: str) -> None:
         """Remove a backup: first what makes it one."""
@@ -235,9 +279,13 @@ class Archive:
 
     async def index(self, name: str, size: int) -> FileIndex:
         """A file's index. Raises StorageError XX001."""
+        if size < blocks.END_BYTES:
+            raise blocks.damaged(name)
         start = max(0, size - _TAIL_BYTES)
         tail = await self.place.part(name, start, size - start)
         position, length, crc = blocks.index_place(tail[-blocks.END_BYTES :], name)
+        if position + length + blocks.END_BYTES != size:
+            raise blocks.damaged(name)
         if position >= start:
             stored = tail[position - start : position - start + length]
         else:
@@ -251,14 +299,11 @@ class Archive:
 
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
-    """What it takes to bring a backup's state: a full one and those after it. Raises StorageError 58P01."""
+    """What it takes to bring the state of one of the usable backups: a full one and those after it."""
     by_id = {backup.id: backup for backup in backups}
     found = [last]
     while found[-1].base:
-        before = by_id.get(found[-1].base)
-        if before is None:
-            raise StorageError(f"backup {found[-1].base} is missing, which {found[-1].id} continues", "58P01")
-        found.append(before)
+        found.append(by_id[found[-1].base])
     return found[::-1]
 
 
@@ -276,10 +321,38 @@ def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
         yield first, last
 
 
+async def _begin(place: Place, secret: bytes | None) -> bytes | None:
+    """Write the header of an empty place. Returns the one that is there now: another process may have been first."""
+    is_empty = not await place.names()
+    if is_empty:
+        name, salt = secrets.token_hex(8), secrets.token_bytes(16)
+        header = Header(FORMAT, name)
+        if secret is not None:
+            check = Codec.of_key(secret, salt).seal(b"shardforge", name)
+            header = Header(FORMAT, name, True, salt.hex(), check.hex())
+        await place.put_new(HEADER, msgspec.json.format(msgspec.json.encode(header)))
+    found = await place.get(HEADER)
+    if found is None and not is_empty:
+        raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
+    return found
+
+
+def _codec_of(header: Header, secret: bytes) -> Codec:
+    """The codec of an encrypted place. A copy of the key file may have lost or gained its last line end."""
+    bare = secret.rstrip(b"\r\n")
+    keys = [key for key in (secret, bare + b"\n", bare, bare + b"\r\n") if len(key) >= blocks.KEY_BYTES_MIN]
+    for key in keys or [secret]:
+        codec = Codec.of_key(key, bytes.fromhex(header.salt))
+        with suppress(StorageError):
+            codec.open(bytes.fromhex(header.check), header.place)
+            return codec
+    raise QueryError("the key file is not the one of these backups", "28P01")
+
+
 def _read(data: bytes, kind: type[S], name: str) -> S:
     try:
         return msgspec.json.decode(data, type=kind)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise blocks.damaged(name) from error
 
 

@@ -12,7 +12,8 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -22,7 +23,7 @@ from shardforge.backup.blocks import FileWriter
 from shardforge.backup.cluster import DELETIONS_SECONDS, HOLD_SECONDS, Cluster, Held, Page, full_hold
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.txn.history import Wanted
 
@@ -81,8 +82,13 @@ async def _make(
     place = await _unfinished(cluster, archive)
     if place is None:
         place = await _begin(cluster, archive, full=full, every_change=every_change)
-    place = await _read_all(cluster, archive, place, progress)
     started = place.started
+    renewing = asyncio.ensure_future(_renew_hold(cluster, started))
+    try:
+        place = await _read_all(cluster, archive, place, progress)
+    finally:
+        renewing.cancel()
+    await _check_stored(archive, place)
     until = started.wanted.until
     backup = Backup(
         FORMAT,
@@ -99,7 +105,7 @@ async def _make(
     seconds = keep_seconds or DELETIONS_SECONDS
     await patient(lambda: cluster.keep(name, until, seconds, versions=bool(keep_seconds)))
     await patient(lambda: cluster.release(started.hold))
-    await archive.place.delete([f"{place.id}/started"])
+    await archive.discard([f"{place.id}/started"])
     return backup
 
 
@@ -108,15 +114,62 @@ async def _unfinished(cluster: Cluster, archive: Archive) -> _Place | None:
     found = None
     now = time.time_ns() // 1000
     for name, started in (await archive.unfinished()).items():
-        if started.host != socket.gethostname() and now - started.wanted.until < OTHERS_SECONDS * 1_000_000:
+        is_local = started is not None and started.host == socket.gethostname()
+        if started is not None and not is_local and now - started.wanted.until < OTHERS_SECONDS * 1_000_000:
             continue  # it may be at work
-        if started.process != os.getpid() and _runs(started.process):
+        if started is not None and is_local and started.process != os.getpid() and _runs(started.process):
             raise QueryError(f"process {started.process} is making a backup there", "55006")
-        if found is None and await _still_held(cluster, started):
-            found = _Place(name, started, *await _finished_files(archive, name))
-        else:
-            await archive.remove(name)
+        sizes = await archive.place.names(name)
+        if f"{name}/manifest" in sizes:
+            continue  # its process has finished it since the first listing
+        resumed = None if found or started is None else await _resumed(cluster, archive, name, started, sizes)
+        if resumed is None:
+            await archive.discard(sorted(sizes))
+        found = found or resumed
     return found
+
+
+async def _resumed(
+    cluster: Cluster, archive: Archive, name: str, started: Started, sizes: Mapping[str, int]
+) -> _Place | None:
+    """Where an interrupted backup goes on; None if it could not be finished, or not be restored then."""
+    if started.base and started.base not in {backup.id for backup in await archive.backups()}:
+        return None
+    files, cursor = [], b""
+    for number, file in enumerate(sorted(file for file in sizes if file.endswith(".sfb")), 1):
+        if file != _file_name(name, number):  # its removal was interrupted
+            return None
+        try:
+            index = await archive.index(file, sizes[file])
+        except StorageError as error:
+            if error.sqlstate != "XX001":
+                raise
+            return None
+        files.append(File(file.partition("/")[2], sizes[file], sum(block.count for block in index.blocks)))
+        cursor = index.cursor
+    return _Place(name, started, files, cursor) if await _still_held(cluster, started) else None
+
+
+def _file_name(backup: str, number: int) -> str:
+    return f"{backup}/{number:06}.sfb"
+
+
+async def _renew_hold(cluster: Cluster, started: Started) -> None:
+    """Keep the cluster's old versions until cancelled: on a slow line one file takes longer than a hold lasts."""
+    while True:
+        await asyncio.sleep(HOLD_SECONDS / 10)
+        with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
+            await _still_held(cluster, started)
+
+
+async def _check_stored(archive: Archive, place: _Place) -> None:
+    """Raises StorageError 55006 if another process has removed or replaced what this backup needs."""
+    await archive.check_header()
+    sizes = await archive.place.names(place.id)
+    for file in place.files:
+        if sizes.get(f"{place.id}/{file.name}") != file.size:
+            message = f"{place.id}/{file.name} was changed by another process"
+            raise StorageError(message, "55006", hint="Make the backup again.")
 
 
 def _runs(process: int) -> bool:
@@ -142,16 +195,6 @@ async def _held_from(cluster: Cluster, hold: str, since: Timestamp) -> bool:
             raise
         return False
     return True
-
-
-async def _finished_files(archive: Archive, name: str) -> tuple[list[File], bytes]:
-    files, cursor = [], b""
-    sizes = await archive.place.names(name)
-    for file in sorted(file for file in sizes if file.endswith(".sfb")):
-        index = await archive.index(file, sizes[file])
-        files.append(File(file.partition("/")[2], sizes[file], sum(block.count for block in index.blocks)))
-        cursor = index.cursor
-    return files, cursor
 
 
 async def _begin(cluster: Cluster, archive: Archive, *, full: bool, every_change: bool) -> _Place:
@@ -187,8 +230,6 @@ def _base(backups: Sequence[Backup], held: Held) -> Backup | None:
 async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress: Progress) -> _Place:
     """Read what is left, a page ahead of the file that is written."""
     name, started, files, cursor = place
-    loop = asyncio.get_running_loop()
-    kept = loop.time()
     gauge = Gauge(progress, started.size_bytes)
 
     def read(at: bytes) -> asyncio.Task[Page]:
@@ -202,7 +243,7 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
     coming = read(cursor)
     try:
         while True:
-            writer = FileWriter(archive.codec, f"{name}/{len(files) + 1:06}.sfb")
+            writer = FileWriter(archive.codec, _file_name(name, len(files) + 1))
             while writer.size < FILE_BYTES:
                 page = await coming
                 cursor = page.cursor
@@ -213,9 +254,6 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
                 gauge.tell(len(page.data), page.passed)
                 if not cursor:
                     break
-                if loop.time() - kept > HOLD_SECONDS / 10:
-                    kept = loop.time()
-                    await _still_held(cluster, started)
             data = await archive.run(partial(writer.finish, cursor))
             await archive.place.put(writer.where, data)
             files.append(File(writer.where.partition("/")[2], len(data), writer.count))

@@ -1,12 +1,15 @@
 """Where backups lie: a folder, or an object store (S3, Google Cloud, Azure). The only importer of obstore.
 
-Whoever puts an object puts it whole: nobody ever reads a part of one. In a folder it is on disk when `put` returns.
+Whoever puts an object puts it whole: nobody ever reads a part of one. In a folder it is on disk before it has its name.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
+import re
+import secrets
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,21 +17,45 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 import obstore
-from obstore.exceptions import BaseError, NotFoundError
+from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError, PermissionDeniedError
 from obstore.store import LocalStore, from_url
 
 from shardforge.errors import QueryError, StorageError
+from shardforge.storage.files import sync_whole
 
-SCHEMES: Final = ("s3://", "s3a://", "gs://", "az://", "azure://", "abfs://", "abfss://")
+SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
+"""The schemes of object stores, each with the prefix of its environment variables."""
+_CONNECTION_SETTINGS: Final = (
+    "allow_http allow_invalid_certificates connect_timeout default_content_type http1_only http2_only"
+    " http2_keep_alive_interval http2_keep_alive_timeout http2_keep_alive_while_idle pool_idle_timeout"
+    " pool_max_idle_per_host proxy_ca_certificate proxy_excludes proxy_url randomize_addresses read_timeout timeout"
+    " user_agent"
+).split()
+
+PART_BYTES: Final = 5 << 20
+PARTS_AT_ONCE: Final = 4
+_UPLOADS: Final[Any] = {"timeout": "15m"}
+"""No timeout of obstore notices that an upload advances. The parts under way arrive in this time at 0.2 Mbit/s."""
+_OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
+"""An answer may take as long as its bytes keep coming."""
+_SMALL_BYTES: Final = 256 << 10
+"""An object up to this size is sent like any other request."""
+_STAGED: Final = re.compile(r"#\d+$")
+"""The end of the name of a file that is being written. obstore does not list such files."""
+_REASON: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
 
 T = TypeVar("T")
 
 
 class Place(Protocol):
-    """Objects by name; a name may have folders in it. Raises StorageError."""
+    """Objects by name; a name may have folders in it. Raises StorageError; 42501 where access is denied."""
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, in place of an older one of that name."""
+        ...
+
+    async def put_new(self, name: str, data: bytes) -> None:
+        """Write a small object, unless there is one of that name."""
         ...
 
     async def get(self, name: str) -> bytes | None:
@@ -62,18 +89,21 @@ class StoredPlace:
         """
         self._folder: Path | None = None
         self._store: Any
+        self._uploads: Any
         try:
-            if destination.startswith(SCHEMES):
-                self._store = from_url(destination)
+            if "://" in destination and destination.partition("://")[0] in SCHEMES:
+                given = _connection_settings(destination)
+                self._store = from_url(destination, client_options=_OTHER_REQUESTS | given)
+                self._uploads = from_url(destination, client_options=_UPLOADS | given)
             elif "://" in destination and not destination.startswith("file://"):
-                raise QueryError(
-                    f'"{destination}" is no place for backups', "22023", hint=f"A folder, or {', '.join(SCHEMES)}"
-                )
+                hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
+                raise QueryError(f'"{destination}" is no place for backups', "22023", hint=hint)
             else:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():
                     raise QueryError(f"there is no folder {self._folder}", "58P01")
-                self._store = LocalStore(self._folder, mkdir=True)
+                self._folder.mkdir(0o700, parents=True, exist_ok=True)
+                self._store = LocalStore(self._folder)
         except (BaseError, OSError, ValueError) as error:
             raise StorageError(f"{destination} cannot be used: {error}") from error
 
@@ -82,9 +112,27 @@ class StoredPlace:
         await _on_thread(f"could not write {name}", partial(self._put, name, data))
 
     def _put(self, name: str, data: bytes) -> None:
-        obstore.put(self._store, name, data)
         if self._folder is not None:
-            _sync(self._folder / name, self._folder)
+            _write_file(self._folder, name, data, Path.replace)
+        else:
+            store = self._store if len(data) <= _SMALL_BYTES else self._uploads
+            obstore.put(store, name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
+
+    async def put_new(self, name: str, data: bytes) -> None:
+        """See `Place`."""
+        await _on_thread(f"could not write {name}", partial(self._put_new, name, data))
+
+    def _put_new(self, name: str, data: bytes) -> None:
+        try:
+            with suppress(AlreadyExistsError, FileExistsError):
+                if self._folder is not None:
+                    _write_file(self._folder, name, data, os.link)
+                else:
+                    obstore.put(self._store, name, data, mode="create")
+        except (BaseError, OSError):
+            # Some stores have no conditional writes, and some file systems no links. Any other cause comes up again.
+            if self._get(name) is None:
+                self._put(name, data)
 
     async def get(self, name: str) -> bytes | None:
         """See `Place`."""
@@ -106,7 +154,9 @@ class StoredPlace:
         return await _on_thread("could not list the backups", partial(self._names, prefix))
 
     def _names(self, prefix: str) -> dict[str, int]:
-        return {one["path"]: one["size"] for batch in obstore.list(self._store, prefix or None) for one in batch}
+        found = {one["path"]: one["size"] for batch in obstore.list(self._store, prefix or None) for one in batch}
+        found.pop(prefix, None)  # a provider's console makes a folder as an empty object with the folder's name
+        return found
 
     async def delete(self, names: Iterable[str]) -> None:
         """See `Place`."""
@@ -118,8 +168,14 @@ class StoredPlace:
                 obstore.delete(self._store, name)
         if self._folder is not None:
             for folder in {(self._folder / name).parent for name in names} - {self._folder}:
-                if folder.is_dir() and not any(folder.iterdir()):
-                    folder.rmdir()
+                _remove_if_empty(folder)
+
+
+def _connection_settings(url: str) -> dict[str, str]:
+    """Settings such as AWS_ALLOW_HTTP. obstore ignores the environment's as soon as it is given a timeout."""
+    prefix = SCHEMES[url.partition("://")[0]]
+    variables = {name: f"{prefix}_{name.upper()}" for name in _CONNECTION_SETTINGS}
+    return {name: os.environ[variable] for name, variable in variables.items() if variable in os.environ}
 
 
 async def _on_thread(doing: str, call: Callable[[], T]) -> T:
@@ -130,19 +186,47 @@ async def _on_thread(doing: str, call: Callable[[], T]) -> T:
         raise _failure(doing, error) from error
 
 
-def _sync(file: Path, root: Path) -> None:
-    """Make a file durable, and the folders that lead to it."""
-    for path in (file, *file.parents):
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-        if path == root:
-            return
+def _write_file(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
+    """Write a file that only its owner can read. `publish` gives it its name, once its bytes are durable."""
+    file = root / name
+    file.parent.mkdir(0o700, exist_ok=True)
+    staged = file.with_name(f"{file.name}#{secrets.randbits(62)}")
+    try:
+        with open(staged, "xb", opener=partial(os.open, mode=0o600)) as opened:
+            opened.write(data)
+        _sync(staged)
+        publish(staged, file)
+    finally:
+        staged.unlink(missing_ok=True)
+    for folder in {file.parent, root}:
+        _sync(folder)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_whole(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _remove_if_empty(folder: Path) -> None:
+    """Remove a folder that holds nothing but the staged files of killed writers."""
+    with suppress(FileNotFoundError):  # another process has removed it
+        left = list(folder.iterdir())
+        if all(_STAGED.search(file.name) for file in left):
+            for file in left:
+                file.unlink()
+            folder.rmdir()
 
 
 def _failure(doing: str, error: Exception) -> StorageError:
-    if "No space left" in str(error):
+    text = str(error).partition("\n\nDebug source")[0].strip()
+    if "No space left" in text:
         return StorageError(f"{doing}: No space left on device", "53100")
-    return StorageError(f"{doing}: {str(error).strip().splitlines()[0]}")
+    # The rest of a store's answer may repeat the request, with its credentials.
+    told = _REASON.search(text)
+    reason = ": ".join(filter(None, told.groups())) if told else " ".join(text.split())
+    if isinstance(error, PermissionDeniedError | PermissionError) or f"(os error {errno.EACCES})" in text:
+        return StorageError(f"{doing}: {reason}", "42501")
+    return StorageError(f"{doing}: {reason}")

@@ -54,6 +54,12 @@ async def restore(
 ) -> Restored:
     """Bring back a moment, as `State.find` takes it, so that nothing is seen before all is there."""
     state = await State.find(archive, at, within_us)
+    unusable = (await archive.survey()).unusable if at is None else {}
+    notices = [
+        f"the newer backup {name} cannot be restored: {why}"
+        for name, why in unusable.items()
+        if name > state.backups[-1].id
+    ]
     catalog = []
     async with aclosing(state.rows(CATALOG_SPANS)) as parts:
         async for rows in parts:
@@ -92,7 +98,7 @@ async def restore(
         for _, task in sending:
             task.cancel()
     await patient(lambda: cluster.finish_restore(name))
-    return Restored(state.at, total, list(landing.notices))
+    return Restored(state.at, total, [*notices, *landing.notices])
 
 
 def _name(archive: Archive, state: State, wanted: Selection) -> str:

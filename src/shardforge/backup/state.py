@@ -13,7 +13,7 @@ from datetime import datetime
 
 from shardforge.backup.archive import Archive, Backup, File, chain, moments
 from shardforge.backup.blocks import Block
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.storage import mvcc
 from shardforge.txn.history import PAIRS_A_TURN
@@ -41,10 +41,13 @@ class State:
     async def find(cls, archive: Archive, at: Timestamp | None, within_us: int = 0) -> State:
         """The state at a moment, by default the newest backup's; else that of the first backup so soon after it.
 
-        Raises: QueryError 22023 for a moment that is not there.
+        Raises: QueryError 22023 for a moment that is not there, StorageError XX001 if all backups are damaged.
         """
         backups = await archive.backups()
         if not backups:
+            unusable = "; ".join((await archive.survey()).unusable.values())
+            if unusable:
+                raise StorageError(f"no backup at that place can be restored: {unusable}", "XX001")
             raise QueryError("there is no finished backup at that place", "58P01")
         if at is None:
             return cls(archive, chain(backups, backups[-1]), backups[-1].until)

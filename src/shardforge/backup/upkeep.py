@@ -2,37 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from shardforge.backup.archive import Archive, Backup, chain
 from shardforge.backup.gauge import Progress, silent
-from shardforge.errors import DatabaseError, StorageError
+from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 
 
 class Verified(NamedTuple):
     """What was found in a backup."""
 
-    backup: Backup
+    backup: str
     problem: str
     """Empty: it is whole."""
 
 
-async def verify(archive: Archive, backups: Sequence[Backup], progress: Progress = silent) -> list[Verified]:
-    """Read all that some backups and those that they continue consist of, and compare checksums and counts."""
-    every = await archive.backups()
-    wanted: dict[str, Backup] = {}
-    broken: dict[str, str] = {}
-    for backup in backups:
-        try:
-            wanted.update((one.id, one) for one in chain(every, backup))
-        except StorageError as error:
-            wanted[backup.id], broken[backup.id] = backup, error.message
+async def verify(archive: Archive, only: str = "", progress: Progress = silent) -> list[Verified]:
+    """Read all backups, or `only` one and those that it continues, and compare checksums and counts."""
+    usable, unusable = await archive.survey()
+    wanted = {one.id: one for backup in usable if only in ("", backup.id) for one in chain(usable, backup)}
     total, done = sum(backup.size for backup in wanted.values()), 0
-    found = []
+    found = [Verified(name, problem) for name, problem in unusable.items() if only in ("", name)]
     for name, backup in sorted(wanted.items()):
-        problem = broken.get(name, "")
+        problem = ""
         for file in backup.files:
             try:
                 where = f"{name}/{file.name}"
@@ -46,24 +40,34 @@ async def verify(archive: Archive, backups: Sequence[Backup], progress: Progress
                 problem = problem or error.message
             done += file.size
         progress(done, total)
-        found.append(Verified(backup, problem))
-    return found
+        found.append(Verified(name, problem))
+    return sorted(found)
 
 
-def expendable(backups: Sequence[Backup], since: Timestamp) -> list[Backup]:
-    """Those that no moment from `since` on needs, the newest first; the last full one always stays."""
+def expendable(backups: Sequence[Backup], since: Timestamp, bases: Collection[str] = ()) -> list[Backup]:
+    """The backups that no moment from `since` on needs, the newest first; the last full one always stays.
+
+    `bases`: the backups that unfinished ones continue.
+    """
     needed: set[str] = set()
     for position, backup in enumerate(backups):
         last = position == len(backups) - 1
         # The state at `since` is that of the last backup before it.
-        if last or backups[position + 1].until > since:
+        if last or backups[position + 1].until > since or backup.id in bases:
             needed.update(one.id for one in chain(backups, backup))
     return [backup for backup in reversed(backups) if backup.id not in needed]
 
 
-async def prune(archive: Archive, since: Timestamp) -> list[Backup]:
-    """Remove what is not needed to restore moments from `since` on. What continues another goes before that."""
-    gone = expendable(await archive.backups(), since)
-    for backup in gone:
-        await archive.remove(backup.id)
-    return gone
+async def prune(archive: Archive, since: Timestamp) -> list[str]:
+    """Remove what is not needed to restore moments from `since` on; returns the ids.
+
+    A backup that continues another goes before that. An unusable one stays until a usable one that is older than
+    `since` has superseded it: its manifest may yet be repaired.
+    """
+    bases = {started.base for started in (await archive.unfinished()).values() if started is not None}
+    usable, unusable = await archive.survey()
+    superseded = max((backup.id for backup in usable if backup.full and backup.until <= since), default="")
+    gone = [backup.id for backup in expendable(usable, since, bases)] + [name for name in unusable if name < superseded]
+    for name in sorted(gone, reverse=True):
+        await archive.remove(name)
+    return sorted(gone, reverse=True)

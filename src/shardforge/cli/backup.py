@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
 import re
 import secrets
@@ -77,10 +78,16 @@ def moment_in(text: str) -> datetime:
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:
+    """The work's result. Its warnings, such as those about damaged backups, go to stderr."""
+    log, shown = logging.getLogger("shardforge.backup"), logging.StreamHandler()
+    shown.setFormatter(logging.Formatter("shardforge: %(message)s"))
+    log.addHandler(shown)
     try:
         return asyncio.run(work)
     except DatabaseError as error:
         fail(error)
+    finally:
+        log.removeHandler(shown)
 
 
 async def _archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
@@ -204,7 +211,7 @@ async def _once(cluster: RemoteCluster, archive: Archive, every: int, keep: int)
     typer.echo(_line(made))
     if keep:
         for backup in await remove(archive, Timestamp(made.until - keep * 1_000_000)):
-            typer.echo(f"backup {backup.id} is removed")
+            typer.echo(f"backup {backup} is removed")
 
 
 @app.command()
@@ -263,19 +270,17 @@ def verify(
 
     async def work() -> bool:
         archive = await _archive(destination, key_file)
-        wanted = [one for one in await archive.backups() if backup in ("", one.id)]
-        if not wanted:
+        found = await _with_progress("verify", lambda progress: look(archive, backup, progress))
+        if not found:
             raise QueryError(f'there is no backup "{backup}" at that place', "58P01")
-        found = await _with_progress("verify", lambda progress: look(archive, wanted, progress))
         for one in found:
-            typer.echo(f"backup {one.backup.id}: {one.problem or 'whole'}")
+            typer.echo(f"backup {one.backup}: {one.problem or 'whole'}")
         whole = not any(one.problem for one in found)
         if whole and trial:
             from shardforge.cli.trial import trial_restore
 
-            for line in await _with_progress(
-                "restore", lambda progress: trial_restore(archive, wanted[-1].until, progress)
-            ):
+            until = next(one.until for one in await archive.backups() if one.id == found[-1].backup)
+            for line in await _with_progress("restore", lambda progress: trial_restore(archive, until, progress)):
                 typer.echo(line)
         return whole
 
@@ -294,11 +299,11 @@ def prune(
 
     since = datetime.now().astimezone() - timedelta(seconds=seconds_in(keep))
 
-    async def work() -> list[Backup]:
+    async def work() -> list[str]:
         return await remove(await _archive(destination, key_file), Timestamp(int(since.timestamp() * 1_000_000)))
 
     for one in _run(work()):
-        typer.echo(f"backup {one.id} is removed")
+        typer.echo(f"backup {one} is removed")
 
 
 # ---- restoring -----------------------------------------------------------------------------------

@@ -45,6 +45,10 @@ class MemoryPlace:
         """See `Place`."""
         self._objects[name] = data
 
+    async def put_new(self, name: str, data: bytes) -> None:
+        """See `Place`."""
+        self._objects.setdefault(name, data)
+
     async def get(self, name: str) -> bytes | None:
         """See `Place`."""
         return self._objects.get(name)
