@@ -74,6 +74,11 @@ def _int(value: int) -> bytes:
     return _pack_u64(value + _BIAS)
 
 
+def _unsigned(value: int) -> bytes:
+    """As `_int` while that has room; larger numbers follow behind its last key."""
+    return _int(value) if value < _BIAS - 1 else b"\xff" * 8 + _pack_u64(value)
+
+
 def _float(value: float) -> bytes:
     if value != value:  # NaN, any sign or payload: above infinity
         return b"\xff" * 8
@@ -197,7 +202,7 @@ _PAYLOADS: Final[dict[str, Encode]] = {
     "int4": _int,
     "int8": _int,
     "oid": _int,
-    "xid8": _int,
+    "xid8": _unsigned,
     "float4": _float,
     "float8": _float,
     "numeric": _numeric,
@@ -377,7 +382,7 @@ def is_shape(oid: int) -> bool:
 
 # ---- columns and whole keys ----------------------------------------------------------------------
 
-_WORDS: Final = frozenset(("int2", "int4", "int8", "oid", "xid8", "date", "time", "timestamp"))
+_WORDS: Final = frozenset(("int2", "int4", "int8", "oid", "date", "time", "timestamp"))
 
 
 def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
