@@ -99,3 +99,29 @@ CREATE TABLE documents (words tsvector)
 CREATE INDEX ON documents USING gist (words tsvector_ops (siglen = 0))
 ---
 CREATE INDEX ON documents USING gist (words tsvector_ops (siglen = 16))
+---
+SELECT to_json(l), l.a FROM links l (a, b) ORDER BY 2
+---
+CREATE VIEW by_bytes AS SELECT other FROM spelled ORDER BY other USING ~>~
+---
+SELECT pg_get_viewdef('by_bytes')
+---
+CREATE FUNCTION first_link() RETURNS links LANGUAGE sql AS 'SELECT * FROM links ORDER BY 1'
+---
+CREATE VIEW of_function AS SELECT * FROM first_link()
+---
+SELECT * FROM of_function
+---
+CREATE TABLE numbers (x xid8)
+---
+INSERT INTO numbers VALUES ('1'), ('0xffffffffffffffff'), ('0x8000000000000000')
+---
+CREATE INDEX ON numbers (x)
+---
+SELECT x FROM numbers WHERE x > '2' ORDER BY x
+---
+CREATE TABLE places (p pg_lsn PRIMARY KEY)
+---
+INSERT INTO places VALUES ('0/1'), ('FFFFFFFF/FFFFFFFF'), ('7FFFFFFF/FFFFFFFF')
+---
+SELECT p, (SELECT count(*) FROM places WHERE p = 'FFFFFFFF/FFFFFFFF') FROM places ORDER BY p DESC

@@ -16,7 +16,7 @@ from shardforge.sql.bind.environment import USING_ALIAS
 from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.ranges import JoinItem, RangeItem, VirtualItem
-from shardforge.sql.bind.rows import fields_of
+from shardforge.sql.bind.rows import fields_of, relation_fields
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.subscripts import subscript
 from shardforge.sql.bind.tables import XMAX, RowItem
@@ -357,9 +357,11 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
     if item.scalar is not None:
         return scope.use(item.scalar, home, location)
     columns = [c for c in visible.columns if not c.hidden]
+    # A table's row has the names of its type, whatever aliases the query gives the columns.
+    own = relation_fields(scope.shared, item.row_type) if item.row_type and scope.shared.catalog is not None else None
     row = RowExpr(
         tuple(scope.use(column, home, location) for column in columns),
-        tuple(column.name for column in columns),
+        tuple(field[0] for field in own) if own and len(own) == len(columns) else tuple(c.name for c in columns),
         visible.row_type or item.row_type or oids.RECORD,
     )
     if not item.nullable:

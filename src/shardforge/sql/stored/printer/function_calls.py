@@ -176,8 +176,12 @@ def key_text(p: Printer, term: Term, type_oid: int) -> str:
 
 def direction(sort: Node) -> str:
     """What follows the key of a SortBy."""
-    descending = sort.get("sortby_dir") == "SORTBY_DESC" or strings(sort.get("useOp", []))[-1:] == [">"]
+    operator = "".join(strings(sort.get("useOp", []))[-1:])
+    descending = sort.get("sortby_dir") == "SORTBY_DESC" or ">" in operator
     nulls = sort.get("sortby_nulls")
+    if operator.startswith("~"):
+        is_first = nulls == "SORTBY_NULLS_FIRST" or (descending and nulls != "SORTBY_NULLS_LAST")
+        return f" USING {operator} NULLS {'FIRST' if is_first else 'LAST'}"
     if descending:
         return " DESC NULLS LAST" if nulls == "SORTBY_NULLS_LAST" else " DESC"
     return " NULLS FIRST" if nulls == "SORTBY_NULLS_FIRST" else ""
