@@ -10,7 +10,7 @@ search path, unless the path names one of the two explicitly. Source: PostgreSQL
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias, get_args
@@ -43,6 +43,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchDictionary,
 )
 from shardforge.sql.catalog.parts import Parts
+from shardforge.sql.catalog.referrers import Referrers
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import PREDEFINED
 from shardforge.sql.catalog.routines import RoutineIndex
@@ -138,6 +139,7 @@ class CatalogSnapshot:
         "_databases",
         "_indexes",
         "_parts",
+        "_referrers",
         "_relations",
         "_roles",
         "_row_types",
@@ -187,6 +189,7 @@ class CatalogSnapshot:
         self._databases = dict(databases)
         self._roles = {**PREDEFINED, **roles}
         self._parts: Parts | None = None
+        self._referrers: Referrers | None = None
         for schema in schemas.values():
             self._add_schema(schema)
         for relation in relations.values():
@@ -231,6 +234,7 @@ class CatalogSnapshot:
         copy._databases = self._databases.copy()
         copy._roles = self._roles.copy()
         copy._parts = None
+        copy._referrers = None if self._referrers is None else self._referrers.copy()
         return copy
 
     def _apply(self, changes: Iterable[Change]) -> None:
@@ -276,6 +280,8 @@ class CatalogSnapshot:
     def _add_relation(self, relation: StoredRelation) -> None:
         self._relations[relation.id] = relation
         self._by_name[relation.schema_id, relation.name] = relation
+        if self._referrers is not None:
+            self._referrers.add(relation)
         if isinstance(relation, Table):
             for index in relation.indexes:
                 if index.name:
@@ -290,6 +296,8 @@ class CatalogSnapshot:
         if old is None:
             return
         self._forget_name(old.schema_id, old.name, oid)
+        if self._referrers is not None:
+            self._referrers.remove(old)
         if isinstance(old, Table):
             for index in old.indexes:
                 self._indexes.pop(index.id, None)
@@ -388,6 +396,12 @@ class CatalogSnapshot:
         if self._parts is None:
             self._parts = Parts(self._relations.values(), self.domains())
         return self._parts
+
+    def referring(self, oid: int, named: Callable[[StoredRelation], set[int]]) -> list[StoredRelation]:
+        """The relations that name an oid, the oldest first. Later snapshots take over what the first call finds out."""
+        if self._referrers is None or self._referrers.named is not named:
+            self._referrers = Referrers(named, self._relations.values())
+        return [self._relations[user] for user in self._referrers.of(oid)]
 
     def triggered(self) -> Iterator[Table | View]:
         """Every table and view with triggers."""

@@ -205,7 +205,7 @@ class Dependents:
         if isinstance(relation, Sequence):
             self._defaults_of(relation)
         elif relation.type_oid:
-            users = self._mentions.row_users[relation.type_oid]
+            users = self._mentions.row_users(relation.type_oid)
             self._users_of_type([relation.type_oid], users, f"type {visible_name(self._ddl, relation)}")
 
     def _descendants(self, table: Table) -> None:
@@ -492,7 +492,7 @@ class Dependents:
             self._plan.reports.append((what, because))
 
     def _owned_sequences(self, table: Table, column_id: int | None) -> None:
-        for sequence in self._mentions.sequences[table.id]:
+        for sequence in self._mentions.sequences(table.id):
             owned = sequence.owned_by
             if owned is None or sequence.id in self._plan.relations:
                 continue
@@ -501,7 +501,7 @@ class Dependents:
                 self._defaults_of(sequence, owner=owned)
 
     def _defaults_of(self, sequence: Sequence, owner: tuple[int, int] | None = None) -> None:
-        for table, column in self._mentions.defaults[sequence.id]:
+        for table, column in self._mentions.defaults(sequence.id):
             place = (table.id, column.id)
             gone = table.id in self._plan.relations or place in self._plan.columns
             if gone or place == owner or place in self._plan.defaults:

@@ -24,7 +24,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.catalog.typenames import (
     relations_named,
     routines_named,
@@ -60,10 +60,23 @@ class Mentions:
         """Tables and views, by the types, routines, collations and objects of text search in their definitions."""
         return _by(_in_relation, self._relations)
 
-    @cached_property
-    def row_users(self) -> dict[int, list[Table | View]]:
-        """The part of `relations` that is about the row types of tables and views, which every DROP TABLE asks for."""
-        return _by(row_types_of, self._relations)
+    def row_users(self, type_oid: int) -> list[Table | View]:
+        """The tables and views that use the row type of a table or view."""
+        return [one for one in self._catalog.referring(type_oid, _of_tables) if not isinstance(one, Sequence)]
+
+    def sequences(self, table_id: int) -> list[Sequence]:
+        """The sequences that a table owns."""
+        return [one for one in self._catalog.referring(table_id, _of_tables) if isinstance(one, Sequence)]
+
+    def defaults(self, sequence_id: int) -> list[tuple[Table | View, Column]]:
+        """The columns whose defaults name a sequence."""
+        return [
+            (user, column)
+            for user in self._catalog.referring(sequence_id, _of_tables)
+            if not isinstance(user, Sequence)
+            for column in user.columns
+            if column.default and sequence_id in relations_named(column.default)
+        ]
 
     @cached_property
     def queries(self) -> dict[int, list[tuple[View | Table, View]]]:
@@ -81,18 +94,6 @@ class Mentions:
     def rules(self) -> dict[int, list[tuple[Table | View, Rule]]]:
         """Rules, by all that they name."""
         return _by(lambda item: _in_query(item[1]), sorted(ruled(self._catalog), key=lambda item: item[1].oid))
-
-    @cached_property
-    def sequences(self) -> dict[int, list[Sequence]]:
-        """Sequences, by the tables that own them."""
-        found = sorted((one for one in self._catalog.relations() if type(one) is Sequence), key=_ID)
-        return _by(lambda sequence: (sequence.owned_by or ())[:1], found)
-
-    @cached_property
-    def defaults(self) -> dict[int, list[tuple[Table | View, Column]]]:
-        """Columns, by the relations that their defaults name."""
-        found = ((table, column) for table in self._relations for column in table.columns if column.default)
-        return _by(lambda item: relations_named(item[1].default), found)
 
     @cached_property
     def signatures(self) -> dict[int, list[Routine]]:
@@ -127,6 +128,14 @@ def _by(named: Callable[[T], Iterable[int]], items: Iterable[T]) -> dict[int, li
         for oid in set(named(item)):
             found[oid].append(item)
     return found
+
+
+def _of_tables(relation: StoredRelation) -> set[int]:
+    """What every DROP TABLE asks about: the owner of a sequence, row types, and the relations in defaults."""
+    if isinstance(relation, Sequence):
+        return set((relation.owned_by or ())[:1])
+    defaults = (relations_named(column.default) for column in relation.columns if column.default)
+    return row_types_of(relation).union(*defaults)
 
 
 def _in_relation(relation: Table | View) -> set[int]:
