@@ -22,7 +22,7 @@ from shardforge.shard.split import Division
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
-from shardforge.sql.execute import foreign_keys
+from shardforge.sql.execute.referring_rows import ReferringRows
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import commit
@@ -177,7 +177,7 @@ BROKEN: dict[str, tuple[int, dict[str, Any], list[Any]]] = {
     "children are looked for in the snapshot": (
         6,
         {"workload": "families", "faults": ()},
-        [patch.object(foreign_keys._Incoming, "_newest", _none)],
+        [patch.object(ReferringRows, "_newest", _none)],
     ),
     "the cluster key is required before all members hold it": (
         0,

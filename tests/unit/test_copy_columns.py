@@ -195,7 +195,7 @@ async def test_each_arrow_type_keeps_its_meaning(node, session):
 
 @given_by(on_node)
 async def test_bad_files_are_refused_and_leave_nothing(node, session):
-    beyond = arrow(id=[5], small=["1234567"]).replace(b"\0\0\0\0\7\0\0\01234", b"\0\0\0\0\7\0\0\x701234")
+    beyond = arrow(id=[5], small=["1234567"]).replace(b"\7\0\0\0" + b"1234", b"\7\0\0\x70" + b"1234")
     for data, sqlstate, message in (
         (b"", "22P04", "not an Arrow stream"),
         (b"PAR1 is another format", "22P04", "not an Arrow stream"),
