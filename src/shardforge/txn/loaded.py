@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 
+UNREAD: Final = b""
+"""What the transaction reads under the key of such a row: the row is there, and its values are elsewhere."""
 AHEAD_MIN_US: Final = 300_000
 AHEAD_A_KEY_US: Final = 4
 """Making files and sending them takes so long, from the first pending commit to the last link."""

@@ -29,7 +29,7 @@ from shardforge.keytables import KeyTable
 from shardforge.shard.command import KeyValue, Outcome, Prepare
 from shardforge.shard.weights import chunks, size_of
 from shardforge.turns import each, parts
-from shardforge.txn.loaded import Source
+from shardforge.txn.loaded import UNREAD, Source
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intent_on
 from shardforge.txn.resolution import resolved, unresolved_gone
@@ -133,7 +133,7 @@ class Streamed:
     async def value(self, coordinator: Coordinator, txn: TxnId, key: bytes) -> bytes | None:
         """What was written to a key."""
         if key in self.loaded:
-            return b""  # who asks wants to know that it is there
+            return UNREAD
         if not self.keys[key]:
             return None
         found = await intent_on(coordinator.router, key)

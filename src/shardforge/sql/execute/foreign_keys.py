@@ -23,6 +23,7 @@ from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.nodes import Referenced, TableChange
 from shardforge.turns import each, parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.loaded import UNREAD
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.key_actions import Incoming
@@ -151,12 +152,16 @@ class _Reference:
                 else:
                     found.append((values, lock.value))
 
+    def _refers(self, data: bytes, values: Values) -> bool:
+        """Whether a row still has these values. Nothing can change a row that a COPY keeps for a file."""
+        return data == UNREAD or tuple(self._pick(self._writer.decode(data))) == values
+
     async def _refuse(self, values: Values, row_keys: Sequence[bytes], run: Run) -> None:
         """Nothing has these values. Raises: 23503, unless the rows that referred to them have gone or changed."""
         if row_keys and (self.key.validated or run.exec.deferral.deferred(self.key)):
             for some in parts(row_keys):
                 stored = [data for data in await run.transaction.get_many(some) if data is not None]
-                if any(tuple(self._pick(self._writer.decode(data))) == values for data in stored):
+                if any(self._refers(data, values) for data in stored):
                     break
             else:
                 return
