@@ -256,8 +256,9 @@ async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node)
     session, other, store = session_of(node), session_of(node), store_of(node)
     await run(session, "BEGIN")
     await run(session, FILL)
-    shard = next(one for one in store.participants if one.streams).replica.id
-    split = asyncio.create_task(node.controller.splitting.split(shard, None))
+    held = next(one for one in store.participants if one.streams)
+    held.drain_seconds = 0.0  # its intents must be resolved before any writer is stopped
+    split = asyncio.create_task(node.controller.splitting.split(held.replica.id, None))
     for number in range(1, 20):
         await run(other, f"INSERT INTO t VALUES (-{number}, '', {number})")
     assert not split.done()

@@ -21,9 +21,10 @@ from contextlib import asynccontextmanager
 from typing import NoReturn
 
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
-from shardforge.ids import META_SHARD, ShardId
+from shardforge.ids import META_SHARD, ShardId, TxnId
 from shardforge.ports import Clock
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.txn.commit import STEP
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import DRAIN_SECONDS, Participant
 from shardforge.txn.store import Store
@@ -86,14 +87,18 @@ async def loads_paused(store: Store, clock: Clock, shard: ShardId, seconds: floa
 async def _loads_ended(coordinator: Coordinator, clock: Clock, participant: Participant) -> bool:
     """Wait for the large work that ends by itself. False: a transaction has come in that is open, or it takes too long.
 
-    Large commits of other shards are waited for too, as `drained` would do so while all writers stand still.
+    `drained` would wait for two more things while all writers stand still: large commits of other shards, and the
+    many intents that a commit leaves after its answer. New ones count only at first, as they might never cease.
     """
-    began, large = clock.monotonic_ns(), set(coordinator.committing_large)
+    began, large = clock.monotonic_ns(), set[TxnId]()
     while not participant.closed and not has_open_stream(coordinator, participant):
         waited = (clock.monotonic_ns() - began) / 1e9
-        loading = any(not commit.keys for commit in participant.pending.commits.values())  # see `ingest`
-        others = coordinator.committing_large if waited < GAP_SECONDS else large & coordinator.committing_large
-        if not (participant.occupied or loading or others):
+        pending = participant.pending.commits
+        if waited < GAP_SECONDS:
+            large |= coordinator.committing_large | {txn for txn, commit in pending.items() if len(commit.keys) > STEP}
+        large &= coordinator.committing_large | pending.keys()
+        loading = any(not commit.keys for commit in pending.values())  # see `ingest`
+        if not (participant.occupied or loading or large):
             return True
         if waited > LOADS_SECONDS_MAX:
             break
