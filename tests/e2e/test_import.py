@@ -27,3 +27,40 @@ def test_files_become_tables(server, tmp_path):
         rows = connection.execute("SELECT no, price::text, ordered_on::text FROM sales_2024 ORDER BY no").fetchall()
         connection.execute("DROP TABLE sales_2024")
     assert rows == [(1, "12.50", "2024-03-25"), (2, "3.75", "2024-04-01")]
+
+
+@pytest.mark.parametrize("form", ["arrow", "parquet"])
+def test_what_copy_writes_becomes_the_same_table(server, tmp_path, form):
+    file = tmp_path / "again"
+    columns = "SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = %s::regclass"
+    with psycopg.connect(server.dsn, autocommit=True) as connection:
+        connection.execute(
+            """CREATE TABLE first AS SELECT gen_random_uuid() id, '{"a": 1}'::jsonb j, ARRAY[1, NULL] a, ''::text t,
+            1.5::numeric(9,2) n, 1 / 3.0 q, '1 mon 2 s'::interval i, now() z, '\\x00'::bytea b, '::1'::inet h,
+            'NaN'::float8 f, 'x'::varchar(3) v, NULL::date d"""
+        )
+        with connection.cursor().copy(f"COPY first TO STDOUT (FORMAT {form})") as copy:
+            file.write_bytes(b"".join(copy))
+        done = imported(server, file)
+        assert done.returncode == 0, done.stderr
+        first, again = (
+            (
+                sorted(connection.execute(columns, (table,))),
+                connection.execute(f"SELECT x::text FROM {table} x").fetchall(),
+            )
+            for table in ("first", "again")
+        )
+        connection.execute("DROP TABLE first, again")
+    assert again == first
+
+
+def test_appending_says_what_the_table_rounds(server, tmp_path):
+    file = tmp_path / "prices.csv"
+    file.write_text("1.25;1.000,5\n")
+    with psycopg.connect(server.dsn, autocommit=True) as connection:
+        connection.execute("CREATE TABLE prices (column_1 numeric(5,1), column_2 text)")
+        done = imported(server, "--append", "--no-header", "--separator", ";", file)
+        rows = connection.execute("SELECT column_1::text, column_2 FROM prices").fetchall()
+        connection.execute("DROP TABLE prices")
+    assert rows == [("1.3", "1.000,5")], done.stderr
+    assert "the table keeps what fits numeric(5,1)" in done.stdout

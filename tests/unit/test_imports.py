@@ -1,29 +1,51 @@
 """Files are read as people and spreadsheets save them; what may mean two things is asked for."""
 
 import datetime
+import gzip
+import re
+import zipfile
 from decimal import Decimal
 
+import openpyxl
+import pandas as pd
+import polars as pl
+import pyarrow as pa
 import pytest
+from pyarrow import feather, parquet
 
-from shardforge.imports.loading import column_name
+from shardforge.imports.choices import Choices, FileError
+from shardforge.imports.columns import Target, column_name, column_names
 from shardforge.imports.sources import open_source
-from shardforge.imports.texts import FileError
 
 TABLE = (
     'No,Customer,Price,Ordered,Paid,Zip\n1,"Müller, Anna",12.50,2024-03-25,true,01234\n2,Zoë,1000,2024-04-01,,00100\n'
 )
 COLUMNS = [
-    ("No", "integer"),
-    ("Customer", "text"),
-    ("Price", "numeric"),
-    ("Ordered", "date"),
-    ("Paid", "boolean"),
-    ("Zip", "text"),
+    ("no", "integer"),
+    ("customer", "text"),
+    ("price", "numeric"),
+    ("ordered", "date"),
+    ("paid", "boolean"),
+    ("zip", "text"),
 ]
 ROWS = [
     ["1", "Müller, Anna", "12.50", "2024-03-25", "true", "01234"],
     ["2", "Zoë", "1000", "2024-04-01", None, "00100"],
 ]
+
+
+def opened(file, targets=None, **choices):
+    return open_source(file, Choices(**choices), targets or {})
+
+
+def rows(file, **choices):
+    return [list(row) for row in opened(file, **choices).rows()]
+
+
+def refusal(file, **choices):
+    with pytest.raises(FileError) as raised:
+        opened(file, **choices)
+    return f"{raised.value} {raised.value.hint}"
 
 
 @pytest.fixture
@@ -52,11 +74,14 @@ def saved(tmp_path):
         (TABLE.replace(",", ", ").replace("Müller,  ", "Müller, "), "utf-8"),
         (TABLE.replace("2024-03-25", "25.03.2024").replace("2024-04-01", "01.04.2024"), "utf-8"),
         (TABLE.replace("2024-03-25", "3/25/2024").replace("2024-04-01", "4/1/2024"), "utf-8"),
+        (f"sep=;\n{TABLE}".replace(",", ";").replace("Müller;", "Müller,"), "utf-8"),
+        (f"Printed on,2024-05-01,by,Anna\n\n{TABLE}", "utf-8"),
+        (TABLE.replace("2024-03-25", "25 Mar 2024").replace("2024-04-01", '"April 1, 2024"'), "utf-8"),
         (TABLE.replace("1000", '"1,000"'), "utf-8"),
     ],
 )
 def test_one_table_in_many_forms(saved, content, encoding):
-    source = open_source(saved(content, encoding))
+    source = opened(saved(content, encoding))
     assert source.columns == COLUMNS
     assert source.size == 2
     assert list(source.rows()) == ROWS
@@ -65,43 +90,224 @@ def test_one_table_in_many_forms(saved, content, encoding):
 def test_what_means_two_things_is_asked_for(saved):
     dates = saved("a,day\n1,03/04/2024\n2,05/06/2024\n")
     with pytest.raises(FileError, match=r'line 2: "03/04/2024" in column "day"') as raised:
-        open_source(dates)
+        opened(dates)
     assert "--dates dmy or --dates mdy" in raised.value.hint
-    assert [row[1] for row in open_source(dates, styles=["dmy"]).rows()] == ["2024-04-03", "2024-06-05"]
-    assert [row[1] for row in open_source(dates, styles=["mdy"]).rows()] == ["2024-03-04", "2024-05-06"]
+    assert [row[1] for row in opened(dates, styles=["dmy"]).rows()] == ["2024-04-03", "2024-06-05"]
+    assert [row[1] for row in opened(dates, styles=["mdy"]).rows()] == ["2024-03-04", "2024-05-06"]
     numbers = saved("a;b\n1.234;x\n")
     with pytest.raises(FileError, match="can be read in two ways"):
-        open_source(numbers)
-    assert [row[0] for row in open_source(numbers, styles=["comma"]).rows()] == ["1234"]
+        opened(numbers)
+    assert [row[0] for row in opened(numbers, styles=["comma"]).rows()] == ["1234"]
     told = saved("a;b\n1.234;7,5\n")
-    assert next(iter(open_source(told).rows())) == ["1234", "7.5"], "the other column tells"
+    assert next(iter(opened(told).rows())) == ["1234", "7.5"], "the other column tells"
 
 
 def test_what_cannot_be_read_is_named_with_its_place(saved):
     with pytest.raises(FileError, match="line 2: byte 0xe4 is not UTF-8"):
-        open_source(saved("a,b\nKäse,1\n", "cp1252"))
-    assert list(open_source(saved("a,b\nKäse,1\n", "cp1252"), encoding="cp1252").rows()) == [["Käse", "1"]]
+        opened(saved("a,b\nKäse,1\n", "cp1252"))
+    assert list(opened(saved("a,b\nKäse,1\n", "cp1252"), encoding="cp1252").rows()) == [["Käse", "1"]]
     with pytest.raises(FileError, match="line 3: 3 cells, where the header has 2"):
-        list(open_source(saved("a,b\n1,2\n1,2,3\n")).rows())
+        list(opened(saved("a,b\n1,2\n1,2,3\n")).rows())
     with pytest.raises(FileError, match="there is no file"):
-        open_source(saved("").with_name("other.csv"))
+        opened(saved("").with_name("other.csv"))
+
+
+@pytest.mark.parametrize(
+    ("content", "names", "first"),
+    [
+        (",name,price\n0,Ada,12.5\n1,Grace,7.25\n", ["column_1", "name", "price"], ["0", "Ada", "12.5"]),
+        (",price\n0,12.5\n1,7.25\n", ["column_1", "price"], ["0", "12.5"]),
+        (",0,1\n0,5,6\n1,7,8\n", ["column_1", "_0", "_1"], ["0", "5", "6"]),
+        ("id,,city\n1,Ada,Bonn\n2,Grace,Leeds\n", ["id", "column_2", "city"], ["1", "Ada", "Bonn"]),
+        ("id,name,\n1,Ada,Bonn\n2,Grace,Leeds\n", ["id", "name", "column_3"], ["1", "Ada", "Bonn"]),
+        ("name,price\n1,Ada,12.5\n2,Grace,7.25\n", ["column_1", "name", "price"], ["1", "Ada", "12.5"]),
+        ("id,2023,2024\n1,5,6\n2,7,8\n", ["id", "_2023", "_2024"], ["1", "5", "6"]),
+        ("a;b\n1;\n2;\n", ["a", "b"], ["1", None]),
+    ],
+)
+def test_no_row_is_taken_for_the_header(saved, content, names, first):
+    source = opened(saved(content))
+    assert [column.name for column in source.columns] == names
+    assert (source.size, next(source.rows())) == (2, first)
+
+
+def test_values_in_the_first_row_are_asked_about(saved):
+    file = saved("Ada,12.5\nGrace,7.25\n")
+    assert "--no-header or --header" in refusal(file)
+    assert rows(file, header=False) == [["Ada", "12.5"], ["Grace", "7.25"]]
+    assert rows(file, header=True) == [["Grace", "7.25"]]
+    assert rows(saved("1,,3\n4,5,6\n"), header=False) == [["1", None, "3"], ["4", "5", "6"]]
+
+
+def test_every_line_that_is_left_out_is_named(saved):
+    file = saved("Sales\nname,price\nAda,1\n,\nGrace,2\nTotal,3\n")
+    assert 'line 6: "Total, 3" looks like a row of totals' in refusal(file)
+    assert opened(file, skip_last=0).size == 3
+    assert rows(file, skip_last=1) == rows(file, skip=1, skip_last=1) == [["Ada", "1"], ["Grace", "2"]]
+    assert opened(file, skip_last=1).notes == [
+        'line 1 is left out as a title: "Sales"; see --skip',
+        'line 6 is left out: "Total, 3"',
+        "1 empty row left out",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("cells", "kind", "read"),
+    [
+        (["+4915112345678", "+441134960000"], "text", None),
+        (["+49 151 123", "+44"], "text", None),
+        (["12E3", "7E10", "15"], "text", None),
+        (["f", "f"], "text", None),
+        (["2024-02-30"], "text", None),
+        (["2024-03-14 10:15:00.123456789"], "text", None),
+        (["2024-03-14 10:15Z", "2024-03-14 10:15"], "text", None),
+        (["NA", "DE", " padded ", "1"], "text", None),
+        (["+5", "-3"], "integer", None),
+        (["t", "f"], "boolean", None),
+        (["1e-05", "12E3", "inf"], "double precision", None),
+        (["1e-05", "9007199254740993"], "numeric", None),
+        (["1.00000000000000000001e5", "1e400"], "numeric", None),
+        (["9" * 5000], "numeric", None),
+        (["10:15:00"], "time", None),
+        (["2024-03-14 10:15:00+05:30", "2024-03-14T10:15:00Z"], "timestamptz", None),
+        (["NaN", "7.25", "NA"], "numeric", [None, "7.25", None]),
+        (["-1.234,5", "2000"], "numeric", ["-1234.5", "2000"]),
+        (["14.03.2024 9:15", "15.03.2024"], "timestamp", ["2024-03-14 09:15", "2024-03-15"]),
+        (["3/14/2024 12:15 AM", "3/1/2024 1:05:09 pm"], "timestamp", ["2024-03-14 00:15", "2024-03-01 13:05:09"]),
+    ],
+)
+def test_a_value_stays_as_it_is_or_a_note_says_what_became_of_it(saved, cells, kind, read):
+    source = opened(saved("".join(f"{cell}|x\n" for cell in ["value", *cells])))
+    assert source.columns[0] == ("value", kind)
+    assert [row[0] for row in source.rows()] == (read or cells)
+    assert not read or f'"{cells[0]}" in line 2' in source.notes[0]
+
+
+def test_options_decide_about_centuries_nulls_and_texts(saved):
+    file = saved("Born,land,n\n14.03.65,NA,NaN\n02.11.12,-,1.5\n")
+    assert 'line 2: "14.03.65" in column "born" does not say its century' in refusal(file)
+    assert rows(file, years_from=1950) == [["1965-03-14", "NA", None], ["2012-11-02", "-", "1.5"]]
+    assert rows(file, texts=["Born"], nulls=["-"]) == [["14.03.65", "NA", "NaN"], ["02.11.12", None, "1.5"]]
+    assert 'has no column "bron"' in refusal(file, texts=["bron"])
+    assert rows(saved("a;b;c\n1.234;7,5;03/04/2024\n"), styles=["dmy"]) == [["1234", "7.5", "2024-04-03"]]
+
+
+def test_an_empty_text_is_not_null_where_the_file_tells_them_apart(saved):
+    assert rows(saved('a,b,c,d\n"x ""y""","",,1\n"z","","","2"\n')) == [
+        ['x "y"', "", None, "1"],
+        ["z", None, None, "2"],
+    ]
+
+
+def test_a_table_that_is_there_says_what_cells_mean(saved):
+    targets = {"Code": Target(25, "text", "S"), "n": Target(23, "integer", "N"), "day": Target(1082, "date", "D")}
+    assert rows(saved('Code,n\n"1,000",NA\n14.03.65,NA\n'), targets=targets) == [["1,000", None], ["14.03.65", None]]
+    assert "not in the form of the column's other" in refusal(saved("day\n03/04/2024\ninfinity\n"), targets=targets)
+
+
+def test_json_lines_keep_their_digits_and_their_texts(saved):
+    lines = (
+        '{"id": 1, "zip": "123", "price": 1.234, "at": "2024-03-14T10:15:00.000", "tags": {"a": [0.10, "é"]}}\n\n'
+        '{"id": 2, "zip": "", "price": 0.12345678901234567890, "paid": true, "tags": null}\n'
+    )
+    source = opened(saved(lines, name="events.txt"))
+    assert [column.type for column in source.columns] == ["integer", "text", "numeric", "timestamp", "jsonb", "boolean"]
+    assert list(source.rows()) == [
+        ["1", "123", "1.234", "2024-03-14T10:15:00.000", '{"a": [0.10, "é"]}', None],
+        ["2", "", "0.12345678901234567890", None, None, "true"],
+    ]
+    assert rows(saved('{"id": 1}\n{"id": 2}\n')) == [["1"], ["2"]]
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (b'{"a": 1}\n{"a": \n', "line 2: Expecting value"),
+        (b'{"a": 1, "a": 2}\n', 'line 1: an object has the key "a" twice'),
+        (b'{"a": "\\ud800"}\n', "line 1: a text cannot hold"),
+        (b'[{"a": 1}]', "line 1 is no JSON object"),
+        (b'a,b\n1,"x\n2,y\n', "line 2: unexpected end of data"),
+        (b"", "has no rows"),
+        (b"PK\x03\x04 and no more", "cannot be read as an xlsx workbook"),
+        (b"\xd0\xcf\x11\xe0\xa1\xb1", "is an xls workbook"),
+        (b"PAR1\x15 and no more", "not a Parquet file"),
+        (gzip.compress(b"a,b\n", mtime=0), "is compressed"),
+    ],
+)
+def test_a_broken_file_is_refused_with_its_cause(tmp_path, content, message):
+    (tmp_path / "file").write_bytes(content)
+    assert message in refusal(tmp_path / "file")
+
+
+def workbook(path, **sheets):
+    book = openpyxl.Workbook()
+    for name, lines in sheets.items():
+        sheet = book.create_sheet(name)
+        for line in lines:
+            sheet.append(line)
+        sheet["G3"].number_format = "00000"
+    book.save(path)
+    return path
+
+
+def test_workbooks_keep_the_types_of_their_cells(tmp_path):
+    day, moment = datetime.date(2024, 3, 4), datetime.datetime.fromisoformat("2024-03-04 10:15")
+    lines = [
+        [None, "Sales"],
+        [None, "Price", "Day", "At", "Took", "Code", "Zip", "Paid"],
+        [None, 1.234, day, moment, datetime.timedelta(hours=30), "12", 1234, True],
+        [None, "NA", day, day],
+    ]
+    source = opened(workbook(tmp_path / "book.xlsx", sales=lines))
+    kinds = ["numeric", "date", "timestamp", "interval", "text", "text", "boolean"]
+    assert [column.type for column in source.columns] == kinds
+    assert list(source.rows()) == [
+        ["1.234", "2024-03-04", "2024-03-04 10:15:00", "108000.000000 seconds", "12", "01234", "true"],
+        [None, "2024-03-04", "2024-03-04", None, None, None, None],
+    ]
+
+
+def test_workbooks_lose_no_sheet_and_no_formula(tmp_path):
+    file = workbook(tmp_path / "book.xlsx", one=[["n"], [1]], two=[["n"], [1], ["=A2+1"]])
+    assert 'several sheets: "one", "two" Choose with --sheet' in refusal(file)
+    assert rows(file, sheet="one") == [["1"]]
+    assert "cell A3: the file has a formula without its result" in refusal(file, sheet="two")
+    with zipfile.ZipFile(file) as old, zipfile.ZipFile(tmp_path / "computed.xlsx", "w") as new:
+        for name in old.namelist():
+            new.writestr(name, re.sub(rb"</f><v ?/>|</f><v></v>", b"</f><v>2</v>", old.read(name)))
+    assert rows(tmp_path / "computed.xlsx", sheet="two") == [["1"], ["2"]]
+
+
+def test_a_frame_of_pandas_is_the_same_in_every_format(tmp_path):
+    frame = pd.DataFrame({"name": ["Ada", None], "price": [1.5, None], "n": [1, 2]})
+    frame.to_csv(tmp_path / "csv", index=False, na_rep="")
+    frame.to_json(tmp_path / "json", orient="records", lines=True)
+    frame.to_excel(tmp_path / "book.xlsx", index=False)
+    frame.to_parquet(tmp_path / "parquet")
+    feather.write_feather(frame, tmp_path / "feather")
+    pl.from_pandas(frame).write_ipc(tmp_path / "polars")
+    for file in tmp_path.iterdir():
+        assert rows(file) == [["Ada", "1.5", "1"], [None, None, "2"]], file.name
 
 
 def test_parquet_files_say_their_types(tmp_path):
-    import pyarrow as pa
-    from pyarrow import parquet
-
-    row = {"id": 1, "name": "a\tb", "price": Decimal("1.50"), "day": datetime.date(2024, 2, 3), "ratio": 0.5}
-    parquet.write_table(pa.Table.from_pylist([row]), tmp_path / "x.parquet")
-    source = open_source(tmp_path / "x.parquet")
-    assert source.columns == [
-        ("id", "bigint"),
-        ("name", "text"),
-        ("price", "numeric"),
-        ("day", "date"),
-        ("ratio", "double precision"),
-    ]
-    assert [tuple(found) for found in source.rows()] == [tuple(row.values())]
+    table = pa.table(
+        {
+            "price": [Decimal("1.50")],
+            "nothing": [None],
+            "at": pa.array([1_500], pa.timestamp("ns")),
+            "tags": [["a b"]],
+            "n": [1],
+        }
+    )
+    noted = table.schema.field("n").with_metadata({"postgresql": "bigint); DROP TABLE t; --"})
+    parquet.write_table(table.set_column(4, noted, table["n"]), tmp_path / "x.parquet")
+    source = opened(tmp_path / "x.parquet")
+    assert [column.type for column in source.columns] == ["numeric", "text", "timestamp", "text[]", "bigint"]
+    assert list(source.rows()) == [("1.50", None, "1970-01-01 00:00:00.000001500", '{"a b"}', "1")]
+    assert source.notes == ['column "at": nanoseconds are rounded to microseconds']
+    parquet.write_table(pa.table({"point": [{"x": 1}]}), tmp_path / "x.parquet")
+    assert 'column "point": SQL has no type for Arrow\'s struct' in refusal(tmp_path / "x.parquet")
 
 
 def test_columns_get_names_that_need_no_quotes():
@@ -111,3 +317,4 @@ def test_columns_get_names_that_need_no_quotes():
         "größe",
         "column",
     ]
+    assert column_names(["a_3", "A", "a", "x" * 70, "x" * 71], ()) == ["a_3", "a", "a_3_3", "x" * 63, "x" * 61 + "_5"]

@@ -35,45 +35,65 @@ def _advance(bar: Progress, task: TaskID, done: int) -> None:
 
 
 def import_files(
-    files: Annotated[list[Path], typer.Argument(help="CSV, Parquet or Arrow files.")],
+    files: Annotated[list[Path], typer.Argument(help="CSV, xlsx, JSON Lines, Parquet or Arrow files.")],
     table: Annotated[str, typer.Option(help="The table; without it, each file makes one with its own name.")] = "",
     to: Annotated[str, typer.Option("--to", help="A PostgreSQL connection string.")] = "",
     append: Annotated[bool, typer.Option("--append", help="Load into a table that is there.")] = False,
     key: Annotated[str, typer.Option(help="The column that is the primary key.")] = "",
     encoding: Annotated[str, typer.Option(help="Of text files, if it is not UTF-8.")] = "",
     separator: Annotated[str, typer.Option(help="Between cells; \\t is a tab.")] = "",
-    no_header: Annotated[bool, typer.Option("--no-header", help="The first row has no names.")] = False,
+    sheet: Annotated[str, typer.Option(help="The worksheet of an xlsx file that has several.")] = "",
+    header: Annotated[
+        bool | None, typer.Option("--header/--no-header", help="Whether the first row has names.")
+    ] = None,
+    skip: Annotated[int | None, typer.Option(min=0, help="Lines above the table.")] = None,
+    skip_last: Annotated[int | None, typer.Option(min=0, help="Rows below the table, such as totals.")] = None,
     decimal: Annotated[Decimal | None, typer.Option(help="What 1.234 or 1,234 means.")] = None,
     dates: Annotated[Dates | None, typer.Option(help="What 03/04/2024 means.")] = None,
+    years_from: Annotated[int | None, typer.Option(min=1, max=9900, help="With 1950, the year 65 is 1965.")] = None,
+    null: Annotated[list[str] | None, typer.Option(help="A text that means NULL; may be repeated.")] = None,
+    text: Annotated[list[str] | None, typer.Option(help="A column that stays as written; may be repeated.")] = None,
 ) -> None:
     """Load files into tables, which are made to fit. A file is loaded whole or not at all."""
     import psycopg  # other commands need neither the driver nor the bar
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     from shardforge.cli.shell import DEFAULT_DSN
-    from shardforge.imports.loading import column_name, load
+    from shardforge.imports.choices import Choices
+    from shardforge.imports.columns import column_name
+    from shardforge.imports.loading import load, roundings, targets_of
     from shardforge.imports.sources import open_source
 
-    styles = [choice.value for choice in (decimal, dates) if choice is not None]
-    cells = separator.replace("\\t", "\t")
-    bar = Progress(TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    choices = Choices(
+        encoding=encoding,
+        separator=separator.replace("\\t", "\t"),
+        sheet=sheet,
+        header=header,
+        skip=skip,
+        skip_last=skip_last,
+        styles=[choice.value for choice in (decimal, dates) if choice is not None],
+        years_from=years_from,
+        nulls=null or None,
+        texts=text or (),
+    )
     try:
-        with psycopg.connect(to or DEFAULT_DSN) as connection:
+        with psycopg.connect(to or DEFAULT_DSN, autocommit=True, client_encoding="UTF8") as connection:
             for file in files:
-                source = open_source(file, encoding=encoding, separator=cells, header=not no_header, styles=styles)
                 name = table or column_name(file.stem)
-                with bar:
-                    task = bar.add_task(file.name, total=source.size)
-                    count = load(
-                        connection,
-                        source,
-                        name,
-                        key=key,
-                        append=append,
-                        progress=partial(_advance, bar, task),
-                    )
-                columns = ", ".join(f"{column_name(column.name)} {column.type}" for column in source.columns)
+                targets = targets_of(connection, name) if append else {}
+                source = open_source(file, choices, targets)
+                with Progress(
+                    TextColumn("{task.description}", markup=False),
+                    BarColumn(),
+                    MofNCompleteColumn(),
+                    TimeRemainingColumn(),
+                ) as bar:
+                    advance = partial(_advance, bar, bar.add_task(file.name, total=source.size))
+                    count = load(connection, source, name, key=key, append=append, progress=advance)
+                columns = ", ".join(f"{column.name} {column.type}" for column in source.columns)
                 typer.echo(f"{name}: {count} rows ({columns})")
+                for note in (*source.notes, *roundings(source.columns, targets)):
+                    typer.echo(f"  {note}")
     except DatabaseError as error:
         fail(error)
     except psycopg.Error as error:

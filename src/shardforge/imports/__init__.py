@@ -1,10 +1,18 @@
-"""`shardforge import`: files as people and spreadsheets save them, into tables.
+"""`shardforge import`: files as people, spreadsheets and programs save them, into tables.
 
-    texts     a file's bytes as text: byte-order marks, encodings
-    sheets    a text's rows: separator, titles above the header, empty rows
-    kinds     what a column holds: numbers and dates in the forms that people write
-    sources   CSV, Parquet and Arrow files as columns and rows
-    loading   makes the table and fills it, all or nothing
+    choices      the options, and the error that asks for one
+    columns      columns of a file, and their names in a table
+    texts        a file's bytes as text: byte-order marks, encodings
+    delimited    the rows of a CSV file
+    workbooks    the rows of an xlsx file
+    json_lines   the table in a JSON Lines file
+    sheets       the table among rows: titles, header, empty rows, totals
+    forms        numbers, dates and times as people write them
+    kinds        the type of a column, and what its cells mean
+    arrow_files  Parquet and Arrow files, read as COPY reads them
+    sources      any file as columns and rows
+    loading      makes the table and fills it, all or nothing
 
-Invariant: what may mean two things is never guessed. The error names the line, the value, and the option that decides.
+Invariants: a row that is left out, or a value that is changed, is named in a note. What may mean two things is never
+guessed: the error names the line, the value, and the option that decides.
 """

@@ -1,131 +1,192 @@
-"""What a column of texts holds: the narrowest type that takes every value, in one of the forms that people write. PURE.
+"""The type of a column of cells: the narrowest that takes every value. PURE.
 
-A form is a pattern and a way to make PostgreSQL's text of what it matches. A column keeps the forms that all of its
-values have. Where two forms are left that read the same text differently, somebody has to choose.
+A column keeps the forms that all of its values have. Where two forms are left that read the same text differently, the
+user has to choose.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from shardforge.imports.choices import Choices, FileError, counted, shown
+from shardforge.imports.columns import Target
+from shardforge.imports.forms import MOMENTS, NUMBERS, OPPOSITE, POINT, TEXT, Exact, Form, forms, has_short_year
 
-class Form(NamedTuple):
-    """One way to write values of a type. `style` is the option's value that stands for it."""
-
-    type: str
-    matches: Callable[[str], object]
-    text: Callable[[str], str]
-    style: str = ""
-
-
-def _same(value: str) -> str:
-    return value
-
-
-def _pattern(pattern: str) -> Callable[[str], object]:
-    return re.compile(pattern, re.ASCII).fullmatch
-
-
-def _day(value: str, order: str) -> str | None:
-    parts = re.split(r"[./-]", value)
-    named = dict(zip(order, map(int, parts), strict=True))
-    year = named["y"]
-    if year < 100:
-        year += 2000 if year < 70 else 1900
-    return f"{year:04}-{named['m']:02}-{named['d']:02}" if named["m"] <= 12 and 1 <= named["d"] <= 31 else None
-
-
-def _dates(order: str, separators: str, style: str) -> Form:
-    matches = re.compile(rf"\d{{1,2}}([{separators}])\d{{1,2}}\1(\d{{4}}|\d\d)", re.ASCII).fullmatch
-    return Form(
-        "date",
-        lambda value: matches(value) is not None and _day(value, order) is not None,
-        lambda value: _day(value, order) or value,
-        style,
-    )
-
-
-_SPACES: Final = " \u00a0\u202f'"
-_INTEGER: Final = _pattern(r"[+-]?(0|[1-9]\d*)")
-POINT, COMMA = "point", "comma"
-"""Styles of decimals."""
-DAY_FIRST, MONTH_FIRST = "dmy", "mdy"
-"""Styles of dates."""
-
-_FORMS: Final = (
-    Form("boolean", _pattern(r"(?i:true|false)"), str.lower),
-    Form("integer", lambda v: _INTEGER(v) and -(2**31) <= int(v) < 2**31, _same),
-    Form("bigint", lambda v: _INTEGER(v) and -(2**63) <= int(v) < 2**63, _same),
-    Form("numeric", _pattern(r"[+-]?(0|[1-9]\d*)(\.\d+)?"), _same, POINT),
-    Form("numeric", _pattern(r"[+-]?(0|[1-9]\d*)(,\d+)?"), lambda v: v.replace(",", "."), COMMA),
-    Form(
-        "numeric",
-        _pattern(rf"[+-]?[1-9]\d{{0,2}}([,{_SPACES}]\d{{3}})*(\.\d+)?|0\.\d+|0"),
-        lambda v: re.sub(rf"[,{_SPACES}]", "", v),
-        POINT,
-    ),
-    Form(
-        "numeric",
-        _pattern(rf"[+-]?[1-9]\d{{0,2}}([.{_SPACES}]\d{{3}})*(,\d+)?|0,\d+|0"),
-        lambda v: re.sub(rf"[.{_SPACES}]", "", v).replace(",", "."),
-        COMMA,
-    ),
-    Form("double precision", _pattern(r"[+-]?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?"), _same, POINT),
-    Form("date", _pattern(r"\d{4}-\d\d-\d\d"), _same),
-    Form("date", _pattern(r"\d{4}/\d{1,2}/\d{1,2}"), lambda v: _day(v, "ymd") or v),
-    _dates("dmy", ".", DAY_FIRST),
-    _dates("dmy", "/-", DAY_FIRST),
-    _dates("mdy", "/-", MONTH_FIRST),
-    Form("timestamp", _pattern(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?"), _same),
-    Form("timestamptz", _pattern(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[+-]\d\d(:?\d\d)?)"), _same),
-    Form("uuid", _pattern(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"), _same),
+MISSING: Final = frozenset(
+    ("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N"),
 )
-TEXT: Final = Form("text", lambda _: True, _same)
+"""Words of programs for a missing value. They are NULL unless the column is text: NA is also Namibia."""
+_CODE: Final = re.compile(r"\+[\d ]+|\d+[eE]\d+", re.ASCII).fullmatch
+"""Phone numbers and part numbers that can be read as numbers."""
+_NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]").search
+_SMALL_INTEGER: Final = re.compile(r"[1-9]\d{0,8}", re.ASCII).fullmatch
+_DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
+_STRINGS: Final = "S"
+_READ_CATEGORIES: Final = ("B", "D", "N", "T")
+"""Of pg_type: booleans, dates, numbers and intervals. Columns of other types get the cells as they are written."""
+_REMEMBERED_MAX: Final = 1000
+_ANY_CENTURY: Final = 2000
+"""Serves until a column with years of two digits is refused."""
 
 
-_OPPOSITE: Final = {POINT: COMMA, COMMA: POINT, DAY_FIRST: MONTH_FIRST, MONTH_FIRST: DAY_FIRST}
+class Found(NamedTuple):
+    """A value, and where it stands."""
+
+    line: int
+    value: str
+
+    def __str__(self) -> str:
+        return f"{shown(self.value)} in line {self.line}"
 
 
-@dataclass
 class Kind:
-    """What is known of one column so far."""
+    """One column. It `see`s every cell, is `settle`d, and then `read`s the cells."""
 
-    name: str
-    forms: list[Form] = field(default_factory=lambda: list(_FORMS))
-    """Those that take every value."""
-    filled: bool = False
-    unclear: tuple[int, str] | None = None
-    """The first value, with its line, that means different things in forms of opposite styles."""
+    def __init__(self, name: str, choices: Choices, target: Target | None, *, typed: bool, as_text: bool) -> None:
+        """`target`: the table's column, if it is there. `typed`: the file has types. `as_text`: the user says so."""
+        self.name = name
+        self.form = TEXT
+        self._choices = choices
+        self._no_text = target is not None and (target.category in _READ_CATEGORIES or target.type == "uuid")
+        self._keeps_blanks = target is None or target.category == _STRINGS
+        self._as_text = as_text or (target is not None and not self._no_text)
+        self._forms = [] if self._as_text else list(forms(choices.years_from or _ANY_CENTURY, typed=typed))
+        self._nulls = frozenset(MISSING if choices.nulls is None else choices.nulls)
+        self._takes_nulls = choices.nulls is not None
+        self._remembered: set[str] = set()
+        self._values = 0
+        self._missing = 0
+        self._first_missing: Found | None = None
+        self._unclear: Found | None = None
+        """The first value that forms of opposite styles read differently."""
+        self._odd: Found | None = None
+        """The value that made a text of what looked like another type."""
+        self._code: Found | None = None
+        self._has_no_codes = self._no_text
+        self._short_year: Found | None = None
+        self._day_and_month: Found | None = None
+        self._changed: dict[Form, Found] = {}
 
-    def see(self, value: str, line: int) -> None:
-        """Take a value into account."""
-        value = value.strip()
+    @property
+    def is_empty(self) -> bool:
+        """Whether no cell holds anything."""
+        return not self._values and not self._missing
+
+    def see(self, cell: str, line: int) -> None:
+        """Take a cell into account."""
+        exact = isinstance(cell, Exact)
+        value = cell if exact else cell.strip()
         if not value:
             return
-        self.filled = True
-        self.forms = [form for form in self.forms if form.matches(value)]
-        if self.unclear is None and len({form.text(value) for form in self.forms if form.style}) > 1:
-            self.unclear = line, value
+        if not exact and value in self._nulls:
+            self._missing += 1
+            self._first_missing = self._first_missing or Found(line, value)
+            return
+        self._values += 1
+        if self._no_text and self._day_and_month is None and _DAY_AND_MONTH(value):
+            self._day_and_month = Found(line, value)
+        if not self._forms or (not exact and value in self._remembered):
+            return
+        if not exact and len(self._remembered) < _REMEMBERED_MAX:
+            self._remembered.add(value)
+        if (
+            self._forms[0].type == "integer"
+            and self._values > 1
+            and _SMALL_INTEGER(value)
+            and self._forms[0].read(value)
+        ):
+            return  # every form of numbers reads it alike
+        self._narrow(Found(line, value))
+
+    def _narrow(self, found: Found) -> None:
+        texts = {form: text for form in self._forms if (text := form.read(found.value)) is not None}
+        self._forms = list(texts)
+        if not texts:
+            self._odd = found if self._values > 1 else None
+            return
+        for form, text in texts.items():
+            if text != found.value and form.type != "boolean":
+                self._changed.setdefault(form, found)
+        if self._unclear is None and len({text for form, text in texts.items() if form.style}) > 1:
+            self._unclear = found
+        if self._forms[0].type in MOMENTS:
+            if self._short_year is None and has_short_year(found.value):
+                self._short_year = found
+        elif isinstance(found.value, Exact) or _NO_CODE(found.value):
+            self._has_no_codes = True
+        elif self._code is None and _CODE(found.value):
+            self._code = found
 
     @property
     def styles(self) -> set[str]:
-        """In which styles it may be written."""
-        return {form.style for form in self.forms if form.style}
+        """The styles in which the column may be written."""
+        return {form.style for form in self._forms if form.style} if self._values else set()
 
-    def form(self, chosen: Collection[str]) -> Form | None:
-        """How it is read in a file of the chosen styles; None: it has to be said."""
-        left = [form for form in self.forms if _OPPOSITE.get(form.style) not in chosen]
-        if not self.filled or not left:
-            return TEXT
-        first = left[0]
-        opposed = any(form.style == _OPPOSITE.get(first.style) for form in left)
-        return None if opposed and self.unclear is not None else first
+    def settle(self, file: str, told: Collection[str]) -> None:
+        """Choose the form. `told`: the styles of the file's other columns. Raises FileError where the user has to."""
+        chosen = self._choices.styles
+        left = [form for form in self._forms if OPPOSITE.get(form.style) not in chosen]
+        if self._forms and not left:
+            self._odd = self._changed.get(self._forms[0])
+        left = [form for form in left if OPPOSITE.get(form.style) not in told] or left
+        if not self._values or not left or self._are_names(left[0]):
+            self._takes_nulls |= self._no_text
+            if self._day_and_month is not None and not self._as_text:  # the server would take the month first
+                hint = f"Write its dates in one form, such as 2024-03-14.{f' See {self._odd}.' if self._odd else ''}"
+                raise self._error(file, self._day_and_month, "is not in the form of the column's other dates", hint)
+            return
+        self.form, self._takes_nulls = left[0], True
+        keep = f"To keep it as it is written: --text {shown(self.name)}."
+        if self._unclear is not None and any(form.style == OPPOSITE.get(self.form.style) for form in left):
+            numbers = POINT in self.styles
+            option = "--decimal point (1.5) or --decimal comma (1,5)" if numbers else "--dates dmy or --dates mdy"
+            raise self._error(file, self._unclear, "can be read in two ways", f"Say which it is: {option}. {keep}")
+        if self._short_year is not None and self._choices.years_from is None:
+            hint = f"Say which hundred years are meant: --years-from 1950 is 1950 to 2049. {keep}"
+            raise self._error(file, self._short_year, "does not say its century", hint)
+
+    def _are_names(self, form: Form) -> bool:
+        if form.type == "boolean":  # only both letters tell that they are PostgreSQL's booleans
+            return self._remembered in ({"t"}, {"f"})
+        return form.type in NUMBERS and self._code is not None and not self._has_no_codes
+
+    def _error(self, file: str, found: Found, fault: str, hint: str) -> FileError:
+        return FileError(f"{file}, line {found.line}: {shown(found.value)} in column {shown(self.name)} {fault}", hint)
+
+    def read(self, cell: str | None) -> str | None:
+        """SQL's text of a cell."""
+        if cell is None:
+            return None
+        if isinstance(cell, Exact):
+            return str(cell)
+        value = cell.strip()
+        if self._takes_nulls and value in self._nulls:
+            return None
+        if self.form is TEXT:
+            return cell if value or self._keeps_blanks else None
+        return self.form.read(value) if value else None
+
+    def notes(self) -> Iterator[str]:
+        """What is read otherwise than it is written, and why a column stays text."""
+        column = f"column {shown(self.name)}"
+        if self._first_missing is not None and self._takes_nulls:
+            yield f"{column}: NULL in {counted(self._missing, 'cell')}, such as {self._first_missing}; see --null"
+        elif self._first_missing is not None and not self._as_text:
+            option = f"--null {shown(self._first_missing.value)}"
+            yield f"{column}: {self._first_missing} stays a text; {option} makes it NULL"
+        if (changed := self._changed.get(self.form)) is not None:
+            yield f"{column}: {changed} is read as {self.form.read(changed.value)}; see --text"
+        if self.form is not TEXT or self._no_text:
+            return
+        if self._odd is not None:
+            yield f"{column} stays text because of {self._odd}"
+        elif self._code is not None and self._forms:
+            yield f"{column} stays text, because {self._code} may be a code; --append loads it into a column of numbers"
 
 
 def styles_told(kinds: Sequence[Kind]) -> set[str]:
-    """The styles that some columns can only have, and none can only not have: a file is written in one."""
-    told = {style for kind in kinds if kind.filled for style in kind.styles if _OPPOSITE[style] not in kind.styles}
-    return {style for style in told if _OPPOSITE[style] not in told}
+    """The styles that some columns must have and none contradicts: a file is written in one."""
+    told = {style for kind in kinds for style in kind.styles if OPPOSITE[style] not in kind.styles}
+    return {style for style in told if OPPOSITE[style] not in told}

@@ -1,109 +1,168 @@
-"""A text's rows: which separator it has, and where its table begins, below titles and empty rows."""
+"""The table among the rows of a CSV file or a worksheet: below titles, above totals, without empty rows."""
 
 from __future__ import annotations
 
-import csv
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from pathlib import Path
-from typing import NamedTuple
+from typing import Final, Protocol, TypeAlias
 
-from shardforge.imports.texts import FileError
+from shardforge.imports.choices import Choices, FileError, counted, shown
+from shardforge.imports.forms import is_value
+from shardforge.imports.kinds import MISSING
 
-SEPARATORS = (",", ";", "\t", "|")
-_NAMES = {"\t": "tab"}
-SAMPLE_LINES = 1000
-csv.field_size_limit(1 << 30)
+SAMPLE_ROWS: Final = 1000
+_TITLES_MAX: Final = 20
+_COMPARED_ROWS: Final = 20
+_TOTAL: Final = re.compile(r"(grand )?totals?|sum|summe|gesamt(summe|ergebnis)?|totale|totaal", re.IGNORECASE).fullmatch
 
-Row = tuple[int, list[str]]
+Cells: TypeAlias = list[str | None]
+Row: TypeAlias = tuple[int, Cells]
 """The line where a row ends, and its cells."""
 
 
-class Sheet(NamedTuple):
-    """A table in a text file."""
+class Table(Protocol):
+    """Named columns of cells."""
 
-    file: Path
-    encoding: str
-    separator: str
-    header_line: int
-    columns: tuple[str, ...]
+    names: list[str]
+    """A name may be empty."""
+    notes: list[str]
+    """Complete once the rows have been read."""
 
     def rows(self) -> Iterator[Row]:
-        """What stands below the header; empty rows are left out. Raises FileError."""
-        width = len(self.columns)
-        for line, cells in _rows(self.file, self.encoding, self.separator):
-            filled = len(_filled(cells))
-            if line <= self.header_line or not filled:
+        """The rows, with a cell for each name. Raises FileError."""
+
+
+class Sheet:
+    """The table in a grid of cells."""
+
+    def __init__(self, file: str, grid: Callable[[], Iterator[Row]], choices: Choices, *, ragged: bool = False) -> None:
+        """`ragged`: rows end with their last filled cell, as in a workbook. Raises FileError."""
+        self._file, self._grid, self._skip_last, self._ragged = file, grid, choices.skip_last, ragged
+        skip = choices.skip or 0
+        sample = list(islice((row for row in grid() if row[0] > skip and extent(row[1])), SAMPLE_ROWS))
+        if not sample:
+            raise FileError(f"{file} has no rows{f' below line {skip}' if skip else ''}")
+        titles = _titles(sample) if choices.skip is None else 0
+        self._found = [
+            f"line {line} is left out as a title: {_shown(cells)}; see --skip" for line, cells in sample[:titles]
+        ]
+        self.notes = self._found
+        (line, first), *below = sample[titles:]
+        if choices.header is False:
+            self._above = sample[titles - 1][0] if titles else skip
+            self.names = [""] * len(first)
+            self._cells_min = extent(first)
+        else:
+            if choices.header is None and _holds_values(first, below):
+                raise FileError(
+                    f"{file}, line {line}: {_shown(first)} looks like values, not like names of columns",
+                    "Say which it is: --no-header or --header. If the table begins elsewhere: --skip LINES.",
+                )
+            self._above = line
+            self.names = [" ".join((cell or "").split()) for cell in first]
+            if not ragged and _numbers_its_rows(first, below):
+                self.names.insert(0, "")
+                self._found.append("the header has no cell for the first column, which numbers the rows")
+            self._cells_min = extent(self.names)
+        if ragged:
+            self.names += [""] * (max(extent(cells) for _, cells in sample[titles:]) - len(self.names))
+
+    def rows(self) -> Iterator[Row]:
+        """The rows below the header. Raises FileError."""
+        width, empty = len(self.names), 0
+        held: deque[Row] = deque()
+        last: Row | None = None
+        for row in self._grid():
+            if row[0] <= self._above:
                 continue
-            if len(cells) < width or filled > width:
-                raise FileError(f"{self.file.name}, line {line}: {len(cells)} cells, where the header has {width}")
-            yield line, cells[:width]
+            if not extent(row[1]):
+                empty += 1
+                continue
+            held.append(row)
+            if len(held) <= (self._skip_last or 0):
+                continue
+            last = line, cells = held.popleft()
+            if extent(cells) > width or (len(cells) < self._cells_min and not self._ragged):
+                raise FileError(
+                    f"{self._file}, line {line}: {counted(len(cells), 'cell')}, where the header has {width}",
+                    "Lines above the table are left out by --skip LINES, rows below it by --skip-last ROWS.",
+                )
+            yield line, cells[:width] + [None] * (width - len(cells))
+        if last is not None and self._skip_last is None and _is_total(last[1]):
+            raise FileError(
+                f"{self._file}, line {last[0]}: {_shown(last[1])} looks like a row of totals",
+                "Leave it out with --skip-last 1, or load it with --skip-last 0.",
+            )
+        self.notes = self._found + [f"line {line} is left out: {_shown(cells)}" for line, cells in held]
+        if empty:
+            self.notes.append(f"{counted(empty, 'empty row')} left out")
 
 
-def _filled(cells: list[str]) -> list[str]:
-    """The cells up to the last one that holds something."""
+def extent(cells: Sequence[str | None]) -> int:
+    """How many cells there are up to the last one that holds something."""
     count = len(cells)
-    while count and not cells[count - 1].strip():
+    while count and not (cells[count - 1] or "").strip():
         count -= 1
-    return cells[:count]
+    return count
 
 
-def _rows(file: Path, encoding: str, separator: str) -> Iterator[Row]:
-    with file.open(encoding=encoding, newline="") as source:
-        reader = csv.reader(source, delimiter=separator, skipinitialspace=True, strict=True)
-        try:
-            for cells in reader:
-                yield reader.line_num, cells
-        except csv.Error as error:
-            raise FileError(f"{file.name}, line {reader.line_num}: {error}") from None
-        except UnicodeDecodeError as error:
-            raise FileError(f"{file.name} is not all in {encoding}: {error.reason}") from None
-
-
-def _width(rows: Sequence[Row]) -> tuple[int, int]:
-    """How many cells most rows have, and how many rows that are."""
-    widths = Counter(len(_filled(cells)) for _, cells in rows if _filled(cells))
+def usual_width(rows: Sequence[Row]) -> tuple[int, int]:
+    """How many cells most rows have, and how many rows those are."""
+    widths = Counter(width for _, cells in rows if (width := extent(cells)))
     return max(widths.items(), key=lambda found: (found[1], found[0]), default=(0, 0))
 
 
-def _separator(file: Path, encoding: str) -> str:
-    """The separator that gives most rows the same cells, more than one. Raises FileError."""
-    found = []
-    for separator in SEPARATORS:
-        try:
-            width, count = _width(list(islice(_rows(file, encoding, separator), SAMPLE_LINES)))
-        except FileError:
-            continue
-        if width > 1:
-            found.append((count, separator))
-    if not found:
-        return ","
-    best = max(count for count, _ in found)
-    likely = [separator for count, separator in found if count == best]
-    if len(likely) > 1:
-        names = " or ".join(_NAMES.get(separator, separator) for separator in likely)
-        raise FileError(f"{file.name}: its cells may be separated by {names}", "Choose with --separator.")
-    return likely[0]
+def _filled(cells: Cells) -> list[str]:
+    return [cell for cell in cells if cell and cell.strip()]
 
 
-def _names(cells: Iterable[str]) -> tuple[str, ...]:
-    """Names of columns: those of the header, each once."""
-    names: list[str] = []
-    for number, cell in enumerate(cells, 1):
-        name = " ".join(cell.split()) or f"column {number}"
-        names.append(name if name not in names else f"{name} {number}")
-    return tuple(names)
+def _shown(cells: Cells) -> str:
+    return shown(", ".join(_filled(cells)))
 
 
-def sheet_of(file: Path, encoding: str, separator: str = "", *, has_header: bool = True) -> Sheet:
-    """The table in a text file. Raises FileError."""
-    separator = separator or _separator(file, encoding)
-    rows = list(islice(_rows(file, encoding, separator), SAMPLE_LINES))
-    width, _ = _width(rows)
-    for line, cells in rows:
-        names = _filled(cells)
-        if len(names) >= max(width, 1) and all(name.strip() for name in names):  # no title above the table
-            columns = _names(names) if has_header else tuple(f"column {number}" for number in range(1, len(names) + 1))
-            return Sheet(file, encoding, separator, line if has_header else line - 1, columns)
-    raise FileError(f"{file.name} has no row with names for its columns")
+def _titles(sample: Sequence[Row]) -> int:
+    """How many of the first rows stand above the table. A header reaches the last column, or fills most of them."""
+    width, _ = usual_width(sample)
+    for place, (_, cells) in enumerate(sample[:_TITLES_MAX]):
+        if extent(cells) >= width:
+            return place
+        below = sample[place + 1 :]
+        if 2 * len(_filled(cells)) > width and not (below and _names_values(below[0][1], below[1:])):
+            return place
+    return 0
+
+
+def _above_values(cells: Cells, below: Sequence[Row]) -> Iterator[str]:
+    """The filled cells of a row whose columns hold numbers, dates or the like further down."""
+    for place, cell in enumerate(cells):
+        column = _filled([others[place] for _, others in below[:_COMPARED_ROWS] if place < len(others)])
+        values = [value for value in column if value.strip() not in MISSING]
+        if cell and cell.strip() and cell.strip() not in MISSING and values and all(map(is_value, values)):
+            yield cell
+
+
+def _names_values(cells: Cells, below: Sequence[Row]) -> bool:
+    return not all(map(is_value, _above_values(cells, below)))
+
+
+def _holds_values(cells: Cells, below: Sequence[Row]) -> bool:
+    if not below:
+        return any(map(is_value, _filled(cells)))
+    if not cells[0] and cells[1:] == [str(number) for number in range(len(cells) - 1)]:  # pandas' default names
+        return False
+    above = list(_above_values(cells, below))
+    return bool(above) and all(map(is_value, above))
+
+
+def _numbers_its_rows(header: Cells, below: Sequence[Row]) -> bool:
+    """R writes the numbers of rows, and no cell above them."""
+    return any(extent(cells) > len(header) for _, cells in below) and all(
+        len(cells) == len(header) + 1 and cells[0] == str(number) for number, (_, cells) in enumerate(below, 1)
+    )
+
+
+def _is_total(cells: Cells) -> bool:
+    label, *others = _filled(cells)
+    return bool(_TOTAL(label.strip(" :"))) and bool(others) and all(map(is_value, others))

@@ -1,132 +1,105 @@
-"""Files as columns with types, and rows of texts for COPY."""
+"""Any file as columns with types, and rows of texts for COPY. Its first bytes tell its format."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Final, Protocol
 
-from shardforge.imports.kinds import COMMA, DAY_FIRST, MONTH_FIRST, POINT, Form, Kind, styles_told
-from shardforge.imports.sheets import Sheet, sheet_of
-from shardforge.imports.texts import FileError, encoding_of
+from shardforge.imports.choices import Choices, FileError, shown
+from shardforge.imports.columns import Column, Target, column_names
+from shardforge.imports.delimited import delimited_sheet
+from shardforge.imports.json_lines import JsonLines, is_json
+from shardforge.imports.kinds import Kind, styles_told
+from shardforge.imports.sheets import Table
+from shardforge.imports.texts import encoding_of
 
-BATCH_ROWS = 10_000
+_ARROW_STARTS: Final = {b"PAR1\x15": "parquet", b"ARROW1\0": "arrow", b"\xff\xff\xff\xff": "arrow"}
+_ARROW_SUFFIXES: Final = {".parquet": "parquet", ".arrow": "arrow", ".feather": "arrow"}
+_ZIP: Final = b"PK\x03\x04"
+_OLD_OFFICE: Final = b"\xd0\xcf\x11\xe0"
+_COMPRESSED: Final = (b"\x1f\x8b", b"BZh91AY", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
 
 
-class Column(NamedTuple):
-    """A column of a file: its name there, and its type."""
+class Source(Protocol):
+    """A file that can be loaded."""
 
-    name: str
-    type: str
-
-
-class SheetSource:
-    """A table in a text file, read twice: for its types, then for its rows."""
-
-    def __init__(self, sheet: Sheet, chosen: Collection[str] = ()) -> None:
-        """`chosen`: styles of numbers and dates. Raises FileError where one has to be."""
-        kinds = [Kind(name) for name in sheet.columns]
-        self.size = 0
-        for line, cells in sheet.rows():
-            self.size += 1
-            for kind, cell in zip(kinds, cells, strict=True):
-                if kind.forms:
-                    kind.see(cell, line)
-        styles = set(chosen) or styles_told(kinds)
-        self._forms = [_settled(sheet.file, kind, styles) for kind in kinds]
-        self._sheet = sheet
-        self.columns = [Column(kind.name, form.type) for kind, form in zip(kinds, self._forms, strict=True)]
+    columns: list[Column]
+    size: int
+    """How many rows it has."""
+    notes: list[str]
+    """What is left out, or read otherwise than it is written."""
 
     def rows(self) -> Iterator[Sequence[str | None]]:
-        """The rows; an empty cell is NULL."""
-        plain = [form.type == "text" for form in self._forms]
-        convert = [form.text for form in self._forms]
-        for _, cells in self._sheet.rows():
-            yield [
-                (cell if text else make(cell.strip())) if cell.strip() else None
-                for cell, text, make in zip(cells, plain, convert, strict=True)
-            ]
+        """The rows, as texts for COPY."""
 
 
-def _settled(file: Path, kind: Kind, styles: Collection[str]) -> Form:
-    form = kind.form(styles)
-    if form is not None:
-        return form
-    assert kind.unclear is not None, "two ways are left"
-    line, value = kind.unclear
-    if {POINT, COMMA} <= kind.styles:
-        hint = "Say which it is: --decimal point (1.5) or --decimal comma (1,5)."
-    else:
-        hint = f"Say what comes first: --dates {DAY_FIRST} or --dates {MONTH_FIRST}."
-    raise FileError(f'{file.name}, line {line}: "{value}" in column "{kind.name}" can be read in two ways', hint)
+class CellSource:
+    """A table of cells, read twice: for its types, then for its rows."""
+
+    def __init__(
+        self, file: str, table: Table, choices: Choices, targets: Mapping[str, Target], *, typed: bool
+    ) -> None:
+        """`typed`: the format tells numbers from texts. Raises FileError."""
+        names = column_names(table.names, targets)
+        for name in choices.texts:
+            if name not in names and name not in table.names:
+                raise FileError(f"{file} has no column {shown(name)}", f"It has {', '.join(names)}.")
+        kinds = []
+        for name, written in zip(names, table.names, strict=True):
+            as_text = name in choices.texts or written in choices.texts
+            kinds.append(Kind(name, choices, targets.get(name), typed=typed, as_text=as_text))
+        self.size = 0
+        for line, cells in table.rows():
+            self.size += 1
+            for kind, cell in zip(kinds, cells, strict=True):
+                if cell:
+                    kind.see(cell, line)
+        told = styles_told(kinds)
+        for kind in kinds:
+            kind.settle(file, told)
+        self._table = table
+        # Separators at the ends of lines, and the margins of a worksheet, make columns without a name and a value.
+        self._kept = [(place, kind) for place, kind in enumerate(kinds) if table.names[place] or not kind.is_empty]
+        self.columns = [Column(kind.name, kind.form.type) for _, kind in self._kept]
+        self.notes = table.notes + [note for kind in kinds for note in kind.notes()]
+
+    def rows(self) -> Iterator[Sequence[str | None]]:
+        """The rows, as texts for COPY."""
+        for _, cells in self._table.rows():
+            yield [kind.read(cells[place]) for place, kind in self._kept]
 
 
-_ARROW_TYPES = (
-    ("is_boolean", "boolean"),
-    ("is_int8", "smallint"),
-    ("is_int16", "smallint"),
-    ("is_int32", "integer"),
-    ("is_uint8", "smallint"),
-    ("is_uint16", "integer"),
-    ("is_uint32", "bigint"),
-    ("is_int64", "bigint"),
-    ("is_uint64", "numeric"),
-    ("is_float32", "real"),
-    ("is_floating", "double precision"),
-    ("is_decimal", "numeric"),
-    ("is_date", "date"),
-    ("is_time", "time"),
-    ("is_duration", "interval"),
-    ("is_string", "text"),
-    ("is_large_string", "text"),
-    ("is_binary", "bytea"),
-    ("is_large_binary", "bytea"),
-)
-
-
-class ArrowSource:
-    """A Parquet or Arrow file, which says its types itself."""
-
-    def __init__(self, file: Path) -> None:
-        """Raises FileError."""
-        import pyarrow as pa
-        from pyarrow import dataset
-
-        try:
-            self._data = dataset.dataset(file, format="parquet" if file.suffix == ".parquet" else "arrow")
-            self.size = self._data.count_rows()
-        except (pa.ArrowException, OSError) as error:
-            raise FileError(f"{file.name} cannot be read: {error}") from None
-        self.columns = [Column(field.name, _type_of(file, field)) for field in self._data.schema]
-
-    def rows(self) -> Iterator[Sequence[Any]]:
-        """The rows."""
-        for batch in self._data.to_batches(batch_size=BATCH_ROWS):
-            yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
-
-
-def _type_of(file: Path, field: Any) -> str:
-    from pyarrow import types
-
-    kind = field.type.value_type if types.is_dictionary(field.type) else field.type
-    if types.is_timestamp(kind):
-        return "timestamptz" if kind.tz else "timestamp"
-    for test, name in _ARROW_TYPES:
-        if getattr(types, test)(kind):
-            return name
-    raise FileError(f'{file.name}: column "{field.name}" is of type {kind}, which no table can have')
-
-
-Source: TypeAlias = SheetSource | ArrowSource
-"""A file that can be loaded; `size` is how many rows it has."""
-
-
-def open_source(
-    file: Path, *, encoding: str = "", separator: str = "", header: bool = True, styles: Collection[str] = ()
-) -> Source:
-    """A file to load. Raises FileError."""
+def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Source:
+    """A file to load. `targets`: the table's columns, if it is there. Raises FileError."""
     if not file.is_file():
         raise FileError(f"there is no file {file}")
-    if file.suffix in (".parquet", ".arrow", ".feather"):
-        return ArrowSource(file)
-    return SheetSource(sheet_of(file, encoding_of(file, encoding), separator, has_header=header), styles)
+    try:
+        source = _source(file, choices, targets)
+    except OSError as error:
+        raise FileError(f"{file.name} cannot be read: {error.strerror or error}") from None
+    if not source.columns:
+        raise FileError(f"{file.name} has no columns")
+    return source
+
+
+def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Source:
+    with file.open("rb") as opened:
+        start = opened.read(8)
+    form = next((form for magic, form in _ARROW_STARTS.items() if start.startswith(magic)), None)
+    if form := form or _ARROW_SUFFIXES.get(file.suffix.lower()):
+        from shardforge.imports.arrow_files import ArrowSource  # pyarrow and openpyxl are slow to load
+
+        return ArrowSource(file, form, targets)
+    if start.startswith(_ZIP):
+        from shardforge.imports.workbooks import workbook_sheet
+
+        return CellSource(file.name, workbook_sheet(file, choices), choices, targets, typed=True)
+    if start.startswith(_OLD_OFFICE):
+        raise FileError(f"{file.name} is an xls workbook, or has a password", "Save it as xlsx without one, or as CSV.")
+    if start.startswith(_COMPRESSED):
+        raise FileError(f"{file.name} is compressed", "Unpack it first.")
+    encoding = encoding_of(file, choices.encoding)
+    if is_json(file, encoding):
+        return CellSource(file.name, JsonLines(file, encoding), choices, targets, typed=True)
+    return CellSource(file.name, delimited_sheet(file, encoding, choices), choices, targets, typed=False)

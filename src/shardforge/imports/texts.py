@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import codecs
+from collections.abc import Iterator
 from pathlib import Path
 
-from shardforge.errors import QueryError
+from shardforge.imports.choices import FileError
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -17,17 +18,11 @@ _MARKS = (
 _BLOCK = 1 << 20
 
 
-class FileError(QueryError):
-    """A file cannot be read, or not without being told more."""
-
-    def __init__(self, message: str, hint: str = "") -> None:
-        super().__init__(message, "22000", hint=hint)
-
-
 def encoding_of(file: Path, given: str = "") -> str:
     """The encoding of a text file: the given one, the one that it marks, or UTF-8. Raises FileError."""
     if given:
         try:
+            "".encode(given)  # refuses codecs that are not for texts, too
             return codecs.lookup(given).name
         except LookupError:
             raise FileError(f'there is no encoding "{given}"') from None
@@ -52,3 +47,15 @@ def encoding_of(file: Path, given: str = "") -> str:
                 ) from None
             if not block:
                 return "utf-8"
+
+
+def lines_of(file: Path, encoding: str) -> Iterator[str]:
+    """The lines of a text file with their ends, and without a byte-order mark. Raises FileError."""
+    with file.open(encoding=encoding, newline="") as source:
+        try:
+            for number, line in enumerate(source, 1):
+                if "\0" in line:
+                    raise FileError(f"{file.name}, line {number}: a text cannot hold the character 0")
+                yield line.removeprefix("\ufeff") if number == 1 else line
+        except UnicodeError as error:
+            raise FileError(f"{file.name} is not all in {encoding}: {error}", "Choose with --encoding.") from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -18,7 +18,7 @@ GROUP_BYTES: Final = 32 * 1024 * 1024
 READ_ROWS: Final = 10_000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
-"""Arrow's file format is its stream behind this, with an index at the end."""
+"""Arrow's file format begins with this. It is read by its index: what polars writes before that is no stream."""
 
 
 class BatchWriter(Protocol):
@@ -108,15 +108,14 @@ class FileReader:
     def __init__(self, form: str, file: Any) -> None:
         self._form = form
         try:
-            self._source: Any = pq.ParquetFile(file) if form == "parquet" else pa.ipc.open_stream(_behind_magic(file))
-            self.schema: pa.Schema = self._source.schema_arrow if form == "parquet" else self._source.schema
+            self.schema, self._batches = _opened(form, file)
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """The rows."""
         try:
-            for batch in self._source.iter_batches(READ_ROWS) if self._form == "parquet" else self._source:
+            for batch in self._batches:
                 batch.validate(full=True)  # Arrow trusts a stream's offsets, and would read beyond its buffers
                 for start in range(0, batch.num_rows, READ_ROWS):
                     yield batch.slice(start, READ_ROWS)
@@ -128,15 +127,22 @@ class FileReader:
         return QueryError(f"the data is not {name}", "22P04", detail=str(error))
 
 
+def _opened(form: str, file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
+    if form == "parquet":
+        parquet = pq.ParquetFile(file)
+        return parquet.schema_arrow, parquet.iter_batches(READ_ROWS)
+    indexed = file.read(len(_MAGIC)) == _MAGIC
+    file.seek(0)
+    if indexed:
+        reader = pa.ipc.open_file(file)
+        return reader.schema, map(reader.get_batch, range(reader.num_record_batches))
+    stream = pa.ipc.open_stream(file)
+    return stream.schema, stream
+
+
 def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:
     """The rows as COPY's CSV: texts in quotes, NULL as nothing. `columns`: the place of each, and its conversion."""
     texts = [convert(batch.column(place)) for place, convert in columns]
     sink = pa.BufferOutputStream()
     csv.write_csv(pa.record_batch(texts, [""] * len(texts)), sink, csv.WriteOptions(include_header=False))
     return bytes(sink.getvalue())
-
-
-def _behind_magic(file: Any) -> Any:
-    if file.read(len(_MAGIC)) != _MAGIC:
-        file.seek(0)
-    return file

@@ -1,0 +1,96 @@
+"""Parquet and Arrow files as columns and rows. COPY's own reader and conversions do the work."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shardforge.errors import QueryError
+from shardforge.imports.choices import FileError, shown
+from shardforge.imports.columns import Column, Target, column_names
+from shardforge.sql.columns.arrow import SQL_TYPE, data_type
+from shardforge.sql.columns.arrow_texts import TextsOf, sql_type_of, texts_of
+from shardforge.sql.columns.files import FileReader
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import all_types, format_type, type_named
+from shardforge.storedtypes import element_of
+
+_MODIFIER: Final = re.compile(r"\(\d+(,-?\d+)?\)")
+_SHORT_NAMES: Final = {
+    oids.TIME: "time",
+    oids.TIMESTAMP: "timestamp",
+    oids.TIMESTAMPTZ: "timestamptz",
+}
+_FIRST_USER_OID: Final = 16384
+
+
+class ArrowSource:
+    """A file that states its types."""
+
+    def __init__(self, file: Path, form: str, targets: Mapping[str, Target]) -> None:
+        """`form`: "parquet" or "arrow". Raises FileError."""
+        self._file, self._form = file, form
+        with file.open("rb") as source:
+            try:
+                reader = FileReader(form, source)
+                self.size, rounded = 0, set()
+                for batch in reader.batches():
+                    self.size += batch.num_rows
+                    rounded |= {
+                        field.name for field, array in zip(batch.schema, batch, strict=True) if _is_finer(array)
+                    }
+            except QueryError as error:
+                raise FileError(f"{file.name}: {error.message}", error.detail) from None
+        self.notes = [f"column {shown(name)}: nanoseconds are rounded to microseconds" for name in sorted(rounded)]
+        self.columns: list[Column] = []
+        self._conversions: list[TextsOf] = []
+        for name, field in zip(column_names(reader.schema.names, targets), reader.schema, strict=True):
+            place = f"{file.name}, column {shown(field.name)}"
+            oid, type_name = _type_of(field)
+            if not oid:
+                hint = "Write it as a text, such as JSON, or as several columns."
+                raise FileError(f"{place}: SQL has no type for Arrow's {field.type}", hint)
+            if name in targets and targets[name].oid < _FIRST_USER_OID:
+                oid = targets[name].oid
+            try:
+                self._conversions.append(texts_of(field.type, oid))
+            except QueryError as error:
+                raise FileError(f"{place}: {error.message}") from None
+            self.columns.append(Column(name, type_name))
+
+    def rows(self) -> Iterator[Sequence[str | None]]:
+        """The rows, as texts for COPY. Raises QueryError."""
+        with self._file.open("rb") as source:
+            for batch in FileReader(self._form, source).batches():
+                texts = [convert(array).to_pylist() for convert, array in zip(self._conversions, batch, strict=True)]
+                yield from zip(*texts, strict=True)
+
+
+def _type_of(field: pa.Field) -> tuple[int, str]:
+    """The SQL type that COPY has noted in the file, if it is a built-in one and fits; else that of Arrow's type."""
+    oid = sql_type_of(field.type)
+    noted = (field.metadata or {}).get(SQL_TYPE, b"").decode(errors="replace")
+    plain = _MODIFIER.sub("", noted, count=1)
+    for known in all_types() if noted else ():
+        if plain in (format_type(known.oid), format_type(known.oid, None)) and type_named(known.name) is known:
+            numbers = {element_of(one) or one for one in (oid, known.oid)} == {oids.NUMERIC}
+            if known.kind != "p" and (numbers or sql_type_of(data_type(known.oid)) == oid):
+                return known.oid, _SHORT_NAMES.get(known.oid, noted) if plain == noted else noted
+    return oid, _SHORT_NAMES.get(oid) or format_type(oid)
+
+
+def _is_finer(array: pa.Array) -> bool:
+    """Whether times have digits below a microsecond."""
+    if pa.types.is_list(array.type) or pa.types.is_large_list(array.type):
+        return _is_finer(array.flatten())
+    if pa.types.is_dictionary(array.type):
+        return _is_finer(array.dictionary)
+    if getattr(array.type, "unit", "") != "ns":
+        return False
+    counts = array.cast(pa.int64())
+    return bool(pc.any(pc.not_equal(pc.multiply(pc.divide(counts, 1000), 1000), counts)).as_py())

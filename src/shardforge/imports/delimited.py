@@ -1,0 +1,96 @@
+"""The rows of a CSV file, whatever separates its cells."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from shardforge.imports.choices import Choices, FileError
+from shardforge.imports.sheets import SAMPLE_ROWS, Cells, Row, Sheet, extent, usual_width
+from shardforge.imports.texts import lines_of
+
+_SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
+_DECLARED: Final = re.compile(r"sep=(.)[\r\n]+").fullmatch
+"""The first line by which a file tells Excel its separator."""
+csv.field_size_limit(1 << 30)
+
+
+def delimited_sheet(file: Path, encoding: str, choices: Choices) -> Sheet:
+    """The table in a CSV file. Raises FileError."""
+    declared = _DECLARED(next(lines_of(file, encoding), ""))
+    if declared and choices.skip is None:
+        choices = choices._replace(skip=1)
+    separator = choices.separator or (declared[1] if declared else _separator(file, encoding, choices.skip or 0))
+    if len(separator) != 1 or separator in '"\r\n':
+        raise FileError("--separator takes one character, and neither a quote nor the end of a line")
+    skip = choices.skip or 0
+    spaced = _is_spaced(file, encoding, separator, skip)
+    return Sheet(file.name, partial(_rows, file, encoding, separator, skip, spaced=spaced), choices)
+
+
+def _rows(file: Path, encoding: str, separator: str, skip: int, *, spaced: bool) -> Iterator[Row]:
+    record: list[str] = []
+
+    def lines() -> Iterator[str]:
+        for line in islice(lines_of(file, encoding), skip, None):
+            record.append(line)
+            yield line
+
+    reader = csv.reader(lines(), delimiter=separator, skipinitialspace=spaced, strict=True)
+    try:
+        for cells in reader:
+            yield skip + reader.line_num, _with_nulls(cells, "" if spaced else "".join(record))
+            record.clear()
+    except csv.Error as error:
+        line = skip + reader.line_num - len(record) + 1
+        hint = 'A cell that begins with a quote has to end with one, and a quote inside it is doubled: "a ""b"" c".'
+        raise FileError(f"{file.name}, line {line}: {error}", hint) from None
+
+
+def _with_nulls(cells: list[str], record: str) -> Cells:
+    """As in COPY, nothing is NULL and "" is an empty text. A writer that quotes every cell cannot tell them apart."""
+    quoted, start = [], 0
+    if '""' in record and "" in cells:
+        for cell in cells:
+            quoted.append(record.startswith('"', start))
+            start += len(cell) + (cell.count('"') + 3 if quoted[-1] else 1)
+    if all(quoted):
+        return [cell or None for cell in cells]
+    return [cell if cell or in_quotes else None for cell, in_quotes in zip(cells, quoted, strict=True)]
+
+
+def _sample(file: Path, encoding: str, separator: str, skip: int) -> list[Row]:
+    """The first rows, up to a fault. The fault is reported when the file is read in earnest."""
+    rows: list[Row] = []
+    try:
+        rows.extend(islice(_rows(file, encoding, separator, skip, spaced=True), SAMPLE_ROWS))
+    except FileError:
+        return rows
+    return rows
+
+
+def _separator(file: Path, encoding: str, skip: int) -> str:
+    """The separator that gives most rows the same cells, more than one. Raises FileError."""
+    counts = {}
+    for separator in _SEPARATORS:
+        sample = _sample(file, encoding, separator, skip)
+        width, count = usual_width([(line, ["x"] * len(cells)) for line, cells in sample if extent(cells)])
+        if width > 1:
+            counts[separator] = count
+    likely = [separator for separator, count in counts.items() if count == max(counts.values())]
+    if len(likely) > 1:
+        names = " or ".join(_SEPARATORS[separator] for separator in likely)
+        raise FileError(f"{file.name}: its cells may be separated by {names}", "Choose with --separator.")
+    return likely[0] if likely else ","
+
+
+def _is_spaced(file: Path, encoding: str, separator: str, skip: int) -> bool:
+    """Whether blanks follow the separators of most lines. Otherwise a blank belongs to its value."""
+    lines = [line for line in islice(lines_of(file, encoding), skip, skip + SAMPLE_ROWS) if separator in line]
+    tight = re.compile(rf"{re.escape(separator)}[^\s{re.escape(separator)}]").search
+    return 2 * sum(f"{separator} " in line and not tight(re.sub(r'"[^"]*"', '""', line)) for line in lines) > len(lines)

@@ -1,0 +1,186 @@
+"""Forms in which people and programs write numbers, dates and times, each with its way to SQL's text. PURE."""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Final, NamedTuple
+
+Reader = Callable[[str], str | None]
+
+POINT, COMMA = "point", "comma"
+"""Styles of decimals."""
+DAY_FIRST, MONTH_FIRST = "dmy", "mdy"
+"""Styles of dates."""
+OPPOSITE: Final = {POINT: COMMA, COMMA: POINT, DAY_FIRST: MONTH_FIRST, MONTH_FIRST: DAY_FIRST}
+NUMBERS: Final = ("integer", "bigint", "numeric", "double precision")
+MOMENTS: Final = ("date", "timestamp", "timestamptz")
+
+
+class Exact(str):
+    """SQL's text of a value whose type the file states, such as a number in JSON or in a workbook."""
+
+    __slots__ = ()
+
+
+class Json(Exact):
+    """An object or an array of JSON."""
+
+    __slots__ = ()
+
+
+class Form(NamedTuple):
+    """One way to write values of a type."""
+
+    type: str
+    read: Reader
+    """Gives SQL's text of a value, or None for a value in another form."""
+    style: str = ""
+    """The option's value that stands for this form."""
+
+
+TEXT: Final = Form("text", lambda value: value)
+
+
+def _matching(pattern: str) -> Reader:
+    matches = re.compile(pattern, re.ASCII).fullmatch
+    return lambda value: value if matches(value) else None
+
+
+def _boolean(value: str) -> str | None:
+    return value.lower() if value in ("t", "f") or value.lower() in ("true", "false") else None
+
+
+# ---- numbers -------------------------------------------------------------------------------------
+
+_INTEGER: Final = re.compile(r"[+-]?(0|[1-9]\d{0,18})", re.ASCII).fullmatch
+_NOT_FINITE: Final = re.compile(r"nan|[+-]?inf(inity)?", re.IGNORECASE).fullmatch
+_SPACES: Final = " \u00a0\u202f'\u2019"
+_DOUBLE_DIGITS: Final = 17
+_DOUBLE_EXPONENT: Final = 307
+
+
+def _integer(bits: int, value: str) -> str | None:
+    return value if _INTEGER(value) and -(1 << bits) <= int(value) < 1 << bits else None
+
+
+def _decimal(point: str, groups: str) -> Reader:
+    """Leading zeros make a code, not a number."""
+    whole = rf"0|[1-9]\d*|[1-9]\d{{0,2}}([{groups}])\d{{3}}(?:\1\d{{3}})*"
+    matches = re.compile(rf"[+-]?(?:(?:{whole})(?:[{point}]\d+)?|\{point}\d+)", re.ASCII).fullmatch
+    plain = str.maketrans(point, ".", groups)
+    return lambda value: value.translate(plain) if matches(value) else None
+
+
+def _scientific(point: str, *, as_double: bool) -> Reader:
+    matches = re.compile(rf"[+-]?(0|[1-9]\d*)(?:[{point}](\d+))?(?:[eE]([+-]?\d{{1,3}}))?", re.ASCII).fullmatch
+
+    def read(value: str) -> str | None:
+        found = matches(value)
+        if found is None:
+            return value if _NOT_FINITE(value) else None
+        whole, fraction, exponent = found.groups("")
+        digits = len((whole + fraction).strip("0"))
+        if as_double and (digits > _DOUBLE_DIGITS or abs(int(exponent or 0)) + len(found[0]) > _DOUBLE_EXPONENT):
+            return None
+        if as_double and not fraction and not exponent and int(whole) != float(whole):
+            return None
+        return value.replace(point, ".")
+
+    return read
+
+
+# ---- dates and times -----------------------------------------------------------------------------
+
+_MONTHS: Final = "january february march april may june july august september october november december".split()
+_MONTH_NUMBERS: Final = {word: number for number, name in enumerate(_MONTHS, 1) for word in (name, name[:3])}
+_YEAR: Final = r"(?P<y>\d{4}|\d\d)"
+_YEAR_FIRST: Final = r"(?P<y>\d{4})(?P<s>[-/.])(?P<m>\d\d?)(?P=s)(?P<d>\d\d?)"
+_CLEAR_DAYS: Final = (
+    _YEAR_FIRST,
+    rf"(?P<d>\d\d?)(?P<s>[- ])(?P<m>[a-z]{{3,9}})(?P=s){_YEAR}",
+    rf"(?P<m>[a-z]{{3,9}}) (?P<d>\d\d?), {_YEAR}",
+)
+_DAYS: Final = {
+    "": _CLEAR_DAYS,
+    DAY_FIRST: (rf"(?P<d>\d\d?)(?P<s>[-/.])(?P<m>\d\d?)(?P=s){_YEAR}", *_CLEAR_DAYS),
+    MONTH_FIRST: (rf"(?P<m>\d\d?)(?P<s>[-/])(?P<d>\d\d?)(?P=s){_YEAR}", *_CLEAR_DAYS),
+}
+_CLOCK: Final = r"(?P<hour>\d\d?)(?P<rest>:[0-5]\d(?::[0-5]\d(?:\.\d{1,6}0*)?)?)(?:[ \u202f]?(?P<half>[ap])m)?"
+_AFTER_THE_DAY: Final = {
+    "date": "",
+    "timestamp": rf"(?:(?:T|,? +){_CLOCK})?",
+    "timestamptz": rf"(?:T|,? +){_CLOCK}(?P<zone> ?(?:Z|UTC|[+-](?:0\d|1[0-5])(?::?[0-5]\d){{0,2}}))",
+}
+_SHORT_YEAR: Final = re.compile(r"(\d\d?[-/. ]\w+[-/. ]|\w+ \d\d?, )\d\d(?!\d)", re.ASCII).match
+
+
+def has_short_year(value: str) -> bool:
+    """Whether the year of a date or timestamp has two digits."""
+    return _SHORT_YEAR(value) is not None
+
+
+def _moment(type_name: str, style: str, years_from: int) -> Form:
+    patterns = [re.compile(day + _AFTER_THE_DAY[type_name], re.ASCII | re.IGNORECASE) for day in _DAYS[style]]
+
+    def read(value: str) -> str | None:
+        found = next(filter(None, (pattern.fullmatch(value) for pattern in patterns)), None)
+        if found is None:
+            return None
+        parts = found.groupdict("")
+        year = int(parts["y"]) if len(parts["y"]) == 4 else years_from + (int(parts["y"]) - years_from) % 100
+        month = int(parts["m"]) if parts["m"].isdigit() else _MONTH_NUMBERS.get(parts["m"].lower(), 0)
+        try:
+            day = datetime.date(year, month, int(parts["d"])).isoformat()
+        except ValueError:
+            return None
+        if not parts.get("hour"):
+            return day
+        hour, half = int(parts["hour"]), parts["half"].lower()
+        if not (1 <= hour <= 12 if half else hour < 24):
+            return None
+        hour = hour % 12 + (12 if half == "p" else 0) if half else hour
+        text = f"{day} {hour:02}{parts['rest']}{parts.get('zone', '')}"
+        return value if value.replace("T", " ", 1) == text else text
+
+    return Form(type_name, read, style)
+
+
+# ---- all forms -----------------------------------------------------------------------------------
+
+
+def _only_exact(read: Reader, value: str) -> str | None:
+    return read(value) if isinstance(value, Exact) else None
+
+
+@cache
+def forms(years_from: int, *, typed: bool) -> tuple[Form, ...]:
+    """All forms, the narrowest type first. `typed`: the file has numbers of its own, so that its texts are none."""
+    plain = [
+        Form("boolean", _boolean),
+        Form("integer", partial(_integer, 31)),
+        Form("bigint", partial(_integer, 63)),
+        Form("numeric", _decimal(".", "," + _SPACES), POINT),
+        Form("numeric", _decimal(",", "." + _SPACES), COMMA),
+        Form("double precision", _scientific(".", as_double=True), POINT),
+        Form("double precision", _scientific(",", as_double=True), COMMA),
+        Form("numeric", _scientific(".", as_double=False), POINT),
+        Form("numeric", _scientific(",", as_double=False), COMMA),
+    ]
+    if typed:
+        plain.append(Form("interval", _matching(r"-?\d+(\.\d+)? seconds")))
+        plain.append(Form("jsonb", lambda value: value if isinstance(value, Json) else None))
+        plain = [Form(form.type, partial(_only_exact, form.read)) for form in plain if form.style != COMMA]
+    return (
+        *plain,
+        *(_moment(type_name, style, years_from) for type_name in MOMENTS for style in _DAYS),
+        Form("time", _matching(r"([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?")),
+        Form("uuid", _matching(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")),
+    )
+
+
+def is_value(cell: str) -> bool:
+    """Whether a cell holds a number, a date or the like, rather than words."""
+    return isinstance(cell, Exact) or any(form.read(cell.strip()) for form in forms(2000, typed=False))

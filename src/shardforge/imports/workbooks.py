@@ -1,0 +1,92 @@
+"""The rows of a worksheet in an xlsx file, read by openpyxl."""
+
+from __future__ import annotations
+
+import datetime
+import warnings
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import openpyxl
+
+from shardforge.imports.choices import Choices, FileError, shown
+from shardforge.imports.forms import Exact
+from shardforge.imports.sheets import Row, Sheet
+
+
+def workbook_sheet(file: Path, choices: Choices) -> Sheet:
+    """The table in the chosen worksheet, or in the only one that holds anything. Raises FileError."""
+    with _opened(file, results=False) as book:
+        names = [sheet.title for sheet in book.worksheets if any(any(map(_holds, row)) for row in _cells(sheet))]
+    listed = ", ".join(map(shown, names))
+    if not names:
+        raise FileError(f"{file.name} has no rows")
+    if choices.sheet and choices.sheet not in names:
+        raise FileError(f"{file.name} has no sheet {shown(choices.sheet)} with rows", f"It has {listed}.")
+    if not choices.sheet and len(names) > 1:
+        raise FileError(f"{file.name} has several sheets: {listed}", "Choose with --sheet.")
+    return Sheet(file.name, partial(_rows, file, choices.sheet or names[0]), choices, ragged=True)
+
+
+@contextmanager
+def _opened(file: Path, *, results: bool) -> Iterator[Any]:
+    """A workbook with its formulas, or with their saved results."""
+    try:
+        with file.open("rb") as source:
+            with warnings.catch_warnings(action="ignore", category=UserWarning):  # of styles and drawings
+                book = openpyxl.load_workbook(source, read_only=True, data_only=results)
+            with closing(book):
+                yield book
+    except FileError:
+        raise
+    except Exception as error:  # openpyxl passes on whatever its readers of zip and XML raise
+        hint = "Save it again as xlsx or CSV. If it is an archive, unpack it."
+        raise FileError(f"{file.name} cannot be read as an xlsx workbook: {error}", hint) from error
+
+
+def _cells(sheet: Any) -> Iterator[Any]:
+    sheet.reset_dimensions()  # some programs state a wrong size, and openpyxl would stop there
+    yield from sheet.iter_rows()
+
+
+def _holds(cell: Any) -> bool:
+    return cell.value is not None
+
+
+def _rows(file: Path, name: str) -> Iterator[Row]:
+    with ExitStack() as books:
+        results: Iterator[tuple[int, Any]] | None = None
+        for line, written in enumerate(_cells(books.enter_context(_opened(file, results=False))[name]), 1):
+            cells = written
+            if any(cell.data_type == "f" for cell in written):
+                results = results or enumerate(_cells(books.enter_context(_opened(file, results=True))[name]), 1)
+                cells = next(row for number, row in results if number == line)
+                for formula, result in zip(written, cells, strict=True):
+                    if formula.data_type == "f" and result.value is None and result.data_type == "n":
+                        raise FileError(
+                            f"{file.name}, cell {formula.coordinate}: the file has a formula without its result",
+                            "Open the file in a spreadsheet program and save it again.",
+                        )
+            yield line, [_text(cell) for cell in cells]
+
+
+def _text(cell: Any) -> str | None:
+    value = cell.value
+    match value:
+        case None | str():
+            return value or None
+        case bool():
+            return Exact(str(value).lower())
+        case int() if value >= 0 and cell.number_format.startswith("00") and not cell.number_format.strip("0"):
+            return f"{value:0{len(cell.number_format)}}"  # a postal code or the like, as the sheet shows it
+        case int() | float():
+            return Exact(f"{Decimal(repr(value)):f}".removesuffix(".0"))
+        case datetime.datetime():
+            return Exact(str(value).removesuffix(" 00:00:00"))
+        case datetime.timedelta():
+            return Exact(f"{value.total_seconds():f} seconds")
+    return Exact(value.isoformat())
