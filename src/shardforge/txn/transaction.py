@@ -64,7 +64,6 @@ class Transaction:
         "_last",
         "_open",
         "_savepoints",
-        "_stays",
         "as_of",
         "built",
         "committed",
@@ -82,10 +81,12 @@ class Transaction:
         "reads",
         "set_aside",
         "snapshot",
+        "stays",
         "streamed",
         "undecided",
         "unlocking",
         "writes",
+        "writes_temporary",
     )
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, isolation: Isolation, *, read_only: bool) -> None:
@@ -93,6 +94,8 @@ class Transaction:
         self.id = txn
         self.isolation = isolation
         self.read_only = read_only
+        self.writes_temporary = False
+        """Whether it writes although it is read-only: its session has seen to it that the tables are temporary."""
         self.passes_gap: Callable[[Gap], None] | None = None
         """Who is told of what is missing, where it reads past damaged files."""
         self.lock_timeout_ms = 0
@@ -128,7 +131,7 @@ class Transaction:
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
         """The locks taken since the first savepoint, each with the one that the row had before."""
         self._open = True
-        self._stays = False
+        self.stays = False
         """Whether statements that begin inside another one read at its snapshot."""
 
     @property
@@ -145,9 +148,9 @@ class Transaction:
 
     def begin_statement(self) -> None:
         """A new statement: in READ COMMITTED the next read draws a new snapshot."""
-        if not self._stays:
+        if not self.stays:
             self.writes.hidden = None
-        if self.snapshot and self.isolation is Isolation.READ_COMMITTED and not self._stays:
+        if self.snapshot and self.isolation is Isolation.READ_COMMITTED and not self.stays:
             self._coordinator.snapshots.unpin(self.snapshot)
             self.snapshot = Timestamp(0)
 
@@ -174,9 +177,9 @@ class Transaction:
 
     def enter_body(self, *, keep: bool) -> tuple[Timestamp, bool]:
         """Statements run inside the current one until `leave_body`: each at its own snapshot, or `keep` the current."""
-        before = self.snapshot, self._stays
-        self._stays = self._stays or keep
-        if not self._stays:
+        before = self.snapshot, self.stays
+        self.stays = self.stays or keep
+        if not self.stays:
             self.writes.enter()
             if self.isolation is Isolation.READ_COMMITTED:
                 self.snapshot = Timestamp(0)
@@ -184,7 +187,7 @@ class Transaction:
 
     def leave_body(self, before: tuple[Timestamp, bool]) -> None:
         """The statement that was set aside goes on."""
-        inside, self._stays = self._stays, before[1]
+        inside, self.stays = self.stays, before[1]
         if not inside:
             if self.isolation is Isolation.READ_COMMITTED:
                 self.begin_statement()
@@ -233,7 +236,7 @@ class Transaction:
         values = self.writes.values
         if values and key in values:
             return None if self.writes.hidden else (0, values[key])
-        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self._stays:
+        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self.stays:
             return None
         return self._coordinator.newest_now(key)
 
@@ -241,7 +244,7 @@ class Transaction:
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
         """The same of so many rows of a span; None also where it has written any of them."""
-        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self._stays:
+        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self.stays:
             return None
         if self.writes.touches(start, end):
             return None
@@ -503,7 +506,7 @@ class Transaction:
         assert self._open, "the transaction has ended"
         if self._coordinator.frozen:
             self._coordinator.check_thawed(key)
-        if self.read_only:
+        if self.read_only and not self.writes_temporary:
             raise TransactionError("cannot write in a read-only transaction", "25006")
         if not blind:
             held = self.locks.get(key)

@@ -7,7 +7,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
@@ -72,6 +72,7 @@ class WriteBuffer:
         "_ordered",
         "_size",
         "_undo",
+        "_views",
         "changes",
         "hidden",
         "values",
@@ -85,6 +86,8 @@ class WriteBuffer:
         """What the statement that runs now does not see of the writes, as it had begun before: what was there then."""
         self._around: list[KeyTable[Before]] = []
         """The same of the statements around it, whose functions it is a part of."""
+        self._views: list[KeyTable[Before]] = []
+        """The same of the open cursors."""
         self._memory = memory
         self._size = 0
         self._largest = 0
@@ -116,7 +119,7 @@ class WriteBuffer:
             self._undo.append((key, known, before))
         if self._ordered is not None and not known:
             self._ordered.add(key)
-        if self._around or self.hidden is not None:
+        if self._around or self._views or self.hidden is not None:
             self._remember(key)
         if known and before is None:
             del values[key]  # a row that is inserted again takes the last place, where scans of own rows give it
@@ -125,7 +128,8 @@ class WriteBuffer:
 
     def add(self, writes: Sequence[tuple[bytes, bytes]]) -> None:
         """Buffer writes of keys that were not written before, or are counted twice. Raises QueryError 53200."""
-        if self._undo is not None or self._ordered is not None or self._around or self.hidden is not None:
+        hides = bool(self._around or self._views) or self.hidden is not None
+        if hides or self._undo is not None or self._ordered is not None:
             for key, value in writes:
                 self.set(key, value)
             return
@@ -243,8 +247,20 @@ class WriteBuffer:
                     del intents[key]
 
     def all_hidden(self) -> list[KeyTable[Before]]:
-        """`hidden` of the statement that runs now and of those around it, where these hide anything."""
-        return [hidden for hidden in (*self._around, self.hidden) if hidden]
+        """`hidden` of the statement that runs now, of those around it and of cursors, where these hide anything."""
+        return [hidden for hidden in (*self._around, *self._views, self.hidden) if hidden]
+
+    def open_view(self) -> KeyTable[Before]:
+        """A table for `hidden` that notes all writes from now on, until `close_view`."""
+        view: KeyTable[Before] = KeyTable()
+        for key, before in each(self.hidden.items() if self.hidden else ()):
+            view[key] = before
+        self._views.append(view)
+        return view
+
+    def close_view(self, view: KeyTable[Before]) -> None:
+        """Nobody reads by the table any more."""
+        self._views = [other for other in self._views if other is not view]
 
     def hide(self) -> None:
         """What is written from now on is not for the statement that runs now, but for those of its functions."""
@@ -267,7 +283,7 @@ class WriteBuffer:
 
     def _remember(self, key: bytes) -> None:
         before: Before = (True, self.values[key]) if key in self.values else (None, None)
-        for hidden in self._around:
+        for hidden in chain(self._around, self._views):
             if key not in hidden:
                 hidden[key] = before
         if self.hidden is not None and key not in self.hidden:

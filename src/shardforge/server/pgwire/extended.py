@@ -18,10 +18,11 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.rows import Shape
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.session.cursors import Cursor, RowSource, later, reads_on
+from shardforge.sql.session.cursors import Cursor, RowSource, later
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.session import Session
@@ -214,8 +215,7 @@ class Extended:
         prepared = portal.prepared
         columns = () if prepared is None else prepared.columns or ()
         text = "" if prepared is None else prepared.text
-        more = prepared is not None and reads_on(prepared)
-        source = RowSource(columns, later(partial(self._run, name, portal, outcome)), reads_on=more)
+        source = RowSource(columns, later(partial(self._run, name, portal, outcome)))
         return Cursor(name, source, scroll=False, hold=False, statement=text)
 
     async def _run(self, name: str, portal: Portal, outcome: Outcome | None) -> Outcome:
@@ -224,7 +224,7 @@ class Extended:
         if prepared is None or prepared.columns is None:
             raise _cannot_run(name)
         if outcome is None:
-            outcome = await self.session.run(prepared, portal.params)
+            outcome = await self.session.run(prepared, portal.params, AS_FETCHED)
         portal.tag = outcome.tag
         return outcome
 
@@ -359,7 +359,7 @@ class Extended:
                 await self.end_transaction()
             return None
         if prepared is not None and portal.cursor is None and not portal.ran:
-            outcome = await session.run(prepared, portal.params, declined=True)
+            outcome = await session.run(prepared, portal.params, AS_FETCHED, declined=True)
             if outcome.rows is not None and len(outcome.rows) <= rows_max:
                 portal.ran, portal.tag = True, outcome.tag
                 await self._send_portion(portal, outcome.rows, prepared.columns or (), rows_max)

@@ -23,6 +23,7 @@ _PREFIX: Final = "\0key "
 """What such a column's name begins with, which no statement can write; the table's oid follows."""
 _KEY_OF: Final = 1294
 """currtid2(text, tid), which is asked for a part of the key instead."""
+_SYSTEM: Final = {"ctid": (-1, oids.TID), "tableoid": (-6, oids.OID)}
 _GROUPING: Final = ("groupClause", "distinctClause", "havingClause", "valuesLists", "withClause", "larg")
 
 
@@ -31,8 +32,11 @@ def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str])
     select = query.get("SelectStmt", {"larg": None})
     if any(clause in select for clause in _GROUPING):
         return query
+    sources = list(_tables(select.get("fromClause", [])))
+    if len(sources) != 1 and "lockingClause" not in select:
+        return query
     targets = []
-    for source in _tables(select.get("fromClause", [])):
+    for source in sources:
         found = catalog.relation(source.get("schemaname"), source["relname"], search_path)
         if isinstance(found, Table):
             alias = source.get("alias", {}).get("aliasname", source["relname"])
@@ -40,7 +44,7 @@ def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str])
                 fields = [{"String": {"sval": alias}}, {"String": {"sval": name}}]
                 value = {"ColumnRef": {"fields": fields}}
                 targets.append({"ResTarget": {"name": f"{_PREFIX}{found.id}", "val": value}})
-    return {"SelectStmt": {**select, "targetList": [*select["targetList"], *targets]}}
+    return {"SelectStmt": {**select, "targetList": [*select.get("targetList", ()), *targets]}} if targets else query
 
 
 def _tables(items: list[Node]) -> Iterator[Node]:
@@ -53,9 +57,11 @@ def _tables(items: list[Node]) -> Iterator[Node]:
 
 def _key(table: Table) -> list[str]:
     """The columns that tell a row from others; without a primary key, its place."""
+    if table.inheritance is not None and table.inheritance.children:  # a child may repeat the keys of its parent
+        return ["tableoid", "ctid"]
     names = {column.id: column.name for column in table.columns if not column.hidden}
     parts = [names.get(part.column_id, "") for part in table.indexes[0].columns]
-    return parts if all(parts) else ["ctid"]
+    return parts if all(parts) else ["tableoid", "ctid"]
 
 
 class Places:
@@ -80,10 +86,10 @@ class Places:
         self._row = rows[-1][-self._count :] if rows else None
         return [row[: -self._count] for row in rows]
 
-    def key_of(self, cursor: str, table: int, place: int) -> Any:
-        """A part of the key of the current row. Raises: 24000."""
+    def key_of(self, cursor: str, table: int, place: int, name: str) -> Any:
+        """A part of the key of the current row of the table with this oid and name. Raises: 24000."""
         if table not in self._tables:
-            raise QueryError(f'cursor "{cursor}" is not a simply updatable scan of this table', "24000")
+            raise QueryError(f'cursor "{cursor}" is not a simply updatable scan of table "{name}"', "24000")
         if self._row is None:
             raise QueryError(f'cursor "{cursor}" is not positioned on a row', "24000")
         return self._row[self._tables.index(table) + place]
@@ -98,12 +104,12 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
     cursor = (variables and variables.find([name])) or Const(name, oids.TEXT)
     tests = []
     for place, part in enumerate(_key(table)):
-        if part == "ctid":
-            column = target.system_column("ctid", -1, oids.TID)
+        if part in _SYSTEM:
+            column = target.system_column(part, *_SYSTEM[part])
         else:
             column = next(own for own in target.columns if own.name == part)
         own = scope.use(column, scope, None)
-        args = (cursor, Const(table.id, oids.OID), Const(place, oids.INT4))
+        args = (cursor, Const(table.id, oids.OID), Const(place, oids.INT4), Const(table.name, oids.TEXT))
         key = Call(_KEY_OF, args, own.type, own.typmod, volatile="s", name="currtid2")
         tests.append(make_operator(scope, ["="], own, key, None))
     return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))

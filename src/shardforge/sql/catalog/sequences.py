@@ -288,7 +288,7 @@ class SequenceFunctions:
         """The next value. Raises: MustWaitError; 2200H when used up."""
         sequence = defined(self._user, oid)
         state = self._state
-        if state.modes.reads_only:
+        if state.modes.reads_only and not sequence.temporary_session:
             raise _read_only("nextval()")
         known = state.draws.again(sequence.storage_id)
         value = known if isinstance(known, int) else self._store.take(sequence)
@@ -327,7 +327,7 @@ class SequenceFunctions:
                 "22003",
             )
         state = self._state
-        if state.modes.reads_only:
+        if state.modes.reads_only and not sequence.temporary_session:
             raise _read_only("setval()")
 
         async def store() -> None:

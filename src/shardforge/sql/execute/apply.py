@@ -1,7 +1,7 @@
 """Subqueries in expressions: a column with the subquery's value for each row.
 
 A subquery that takes nothing from outside is run once a statement, another one once for each different set of
-values that it takes (remembered up to a bound). ANY and ALL over an equality of keys are looked up in a set.
+values that it takes (remembered up to a bound). ANY and ALL over equalities of keys are looked up in a set.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.expressions import Failure, Function, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
 from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.rows import row_function
+from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
+from shardforge.turns import breathe, each
 
 REMEMBERED_MAX = 10_000
 ROWS_OF_A_RUN = 20
@@ -38,7 +40,8 @@ class Collected:
 
     rows: list[Row]
     members: Container[Any] | None = None
-    has_null: bool = False
+    with_nulls: Sequence[Row] = ()
+    """The different rows that have a NULL: they equal nothing, but may leave the answer unknown."""
 
 
 class Apply(Operator):
@@ -54,8 +57,10 @@ class Apply(Operator):
         outer: Sequence[ColumnId],
         lazy: bool,
         element_type: int,
+        has_effects: bool,
     ) -> None:
         super().__init__(columns)
+        self.has_effects = has_effects and bool(outer)
         self._source = source
         self._inner = inner
         self._kind = kind
@@ -71,23 +76,26 @@ class Apply(Operator):
 
     def _prepare_test(self, test: Expression, source: Operator, inner: Operator) -> None:
         self._test = compile_expression(test, layout_of(source.columns + inner.columns))
-        if not isinstance(test, tree.Call) or len(test.args) != 2 or len(inner.columns) != 1:
+        wanted, junction = (operator.eq, "and") if self._kind == "any" else (operator.ne, "or")
+        pairs = test.args if isinstance(test, tree.BoolOp) and test.op == junction else (test,)
+        if len(pairs) != len(inner.columns):
             return
-        left, right = test.args
-        wanted = operator.eq if self._kind == "any" else operator.ne
-        while isinstance(right, tree.Relabel):
-            right = right.arg
-        types = (test.args[0].type, test.args[1].type)
-        if (
-            isinstance(right, tree.ColumnRef)
-            and right.column == inner.columns[0]
-            and inner.columns[0] not in walk.references(left)
-            and implementation_of(test.proc, types, test.type).call is wanted
-        ):
-            self._probe = compile_expression(left, source.layout)
+        probed = []
+        for pair, column in zip(pairs, inner.columns, strict=True):
+            if not isinstance(pair, tree.Call) or len(pair.args) != 2:
+                return
+            left, right = pair.args[0], without_relabel(pair.args[1])
+            if (
+                not (isinstance(right, tree.ColumnRef) and right.column == column)
+                or not walk.references(left).isdisjoint(inner.columns)
+                or implementation_of(pair.proc, (left.type, pair.args[1].type), pair.type).call is not wanted
+            ):
+                return
+            probed.append(left)
+        self._probe = row_function(probed, source.layout)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        async with aclosing(self._source.batches(run, goal)) as source:
+        async with aclosing(self.as_needed(self._source.batches(run, goal), run)) as source:
             async for batch in source:
                 if self._once:
                     found = await self._remembered(run, ())
@@ -137,8 +145,7 @@ class Apply(Operator):
         rows = await self._inner.all_rows(run)
         if self._probe is None:
             return Collected(rows)
-        members = key_set(row[0] for row in rows)
-        return Collected(rows, members, None in members)
+        return Collected(rows, key_set(rows), frozen(key_set(row for row in each(rows) if None in row)))
 
     async def _scalar(self, run: Run) -> Any:
         found: list[Row] = []
@@ -155,15 +162,21 @@ class Apply(Operator):
         use_or = self._kind == "any"
         if not found.rows:
             return not use_or
+        rows: Sequence[Row] = found.rows
         if found.members is not None and self._probe is not None:
-            value = self._probe(row, run)
-            if value is None:
-                return None
-            if value in found.members:
-                return use_or
-            return None if found.has_null else not use_or
+            key = self._probe(row, run)
+            if None not in key:
+                if key in found.members:
+                    return use_or
+                rows = found.with_nulls
+            return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
         assert self._test is not None, "ANY and ALL have a test"
-        return quantified(self._test, row, found.rows, run, use_or=use_or)
+        return quantified(self._test, row, rows, run, use_or=use_or)
+
+
+def _may_equal(one: Row, other: Row) -> bool:
+    """Whether no two values tell the rows apart."""
+    return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))
 
 
 def _exactly(value: Any) -> Any:

@@ -53,6 +53,10 @@ class Compiler:
             self._made.append(made)
         return made if self._wrap is None else self._wrap(node, made)
 
+    def has_effects(self, since: int = 0) -> bool:
+        """Whether any of the operators that it has made has side effects, from that with this number on."""
+        return any(operator.has_effects for operator in self._made[since:])
+
     def _sources(self, node: Node) -> Operator | None:
         match node:
             case nodes.TableScan():
@@ -86,15 +90,18 @@ class Compiler:
             case nodes.ProjectSet(input=inner, columns=columns, outputs=outputs):
                 return functions.ProjectSet(self.compile(inner), columns, outputs)
             case nodes.Apply():
+                source, before = self.compile(node.input), len(self._made)
+                subquery = self.compile(node.plan)
                 return apply.Apply(
                     node.columns,
-                    self.compile(node.input),
-                    self.compile(node.plan),
+                    source,
+                    subquery,
                     node.kind,
                     node.test,
                     node.outer,
                     node.lazy,
                     node.element_type,
+                    self.has_effects(before),
                 )
             case nodes.LockRows():
                 return locking.LockRows(self.compile(node.input), node.keys, node.tables, node.strength, node.policy)
@@ -166,11 +173,6 @@ class Compiler:
                     )
                     for cte in plans
                 ]
-                first = len(self._made)
                 compiled_body = self.compile(body)
-                if ctes.passes_on(body):
-                    for made in self._made[first:]:
-                        if isinstance(made, ctes.CteScan):
-                            made.only = True
                 return ctes.With(compiled_body, compiled, self._made[before:])
         raise AssertionError(f"a node of a plan: {type(node).__name__}")

@@ -29,6 +29,8 @@ Row = tuple[Any, ...]
 T = TypeVar("T")
 
 NO_LIMIT = sys.maxsize
+AS_FETCHED = -1
+"""For how many rows of a query are wanted: nobody knows, and other statements run between them."""
 DEFAULT_WORK_MEMORY = 256 * 1024 * 1024
 ROWS_BEFORE_PAUSE = 2_000
 WRITE_WORK = 8
@@ -179,8 +181,10 @@ class Run:
         "outer",
         "params",
         "redefined",
+        "resumes",
         "seen",
         "seen_max",
+        "stops",
         "transaction",
         "work",
         "written",
@@ -196,7 +200,11 @@ class Run:
         self.transaction = transaction
         self.memo: dict[Any, Any] = {}
         self.ctes: dict[int, Iterable[list[Row]]] = {}
-        """Batches of the rows of WITH queries."""
+        """Rows that stand in for those of a WITH query: the working table of a recursive one."""
+        self.stops = False
+        """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
+        self.resumes = False
+        """Whether locked rows go out as they are fetched, so that the statement cannot begin again."""
         self.memory = 0
         self.work = 0
         self.seen = 0

@@ -1,31 +1,31 @@
 """WITH: queries whose rows are kept for the rest of the statement, recursive ones, and changes among them.
 
-Each is run when it is first needed. A change that nobody has needed is run when the rest of the statement is done. Its
-writes are hidden from the statement's reads (`WriteBuffer.hide`): every part of a statement sees the same snapshot.
+Each gives its rows as they are needed. A change runs whole when its first row is needed, or else when the rest of the
+statement is done. Its writes are hidden from the statement's reads (`WriteBuffer.hide`): every part of a statement sees
+the same snapshot.
 Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping, Sequence
-from contextlib import ExitStack, aclosing
-from typing import Final, NamedTuple, TypeVar
+from contextlib import AsyncExitStack, aclosing
+from typing import Any, Final, NamedTuple, TypeVar
 
+from shardforge.errors import QueryError
 from shardforge.hashtables import roomy
-from shardforge.keytables import KeyTable
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.rowwriter import picker
-from shardforge.sql.plan import nodes
 from shardforge.turns import breathe
 
 T = TypeVar("T")
 
 _CHANGES: Final = "changes in WITH"
-"""In `Run.memo`: the names of these, and the accounts of the queries beside them, which last to the statement's end."""
+"""In `Run.memo`: the names of these, and the queries beside them, which last to the statement's end."""
 
 
 class CteOperator(NamedTuple):
@@ -51,13 +51,13 @@ class With(Operator):
         """All operators below."""
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        with ExitStack() as accounts:
-            kept = accounts
-            if self._changes:
+        async with AsyncExitStack() as own:
+            kept = own
+            if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING may read the outermost ones
                 changes, kept = run.memo[_CHANGES]
                 changes += self._changes
             for cte in self._ctes:
-                run.memo[cte.name] = cte, kept.enter_context(Account(run))
+                run.memo[cte.name] = await kept.enter_async_context(aclosing(CteRows(cte, run)))
                 run.ctes.pop(cte.name, None)
             for operator in self._inner:  # what they remember is of the CTEs as they were for another outer row
                 run.memo.pop(operator, None)
@@ -66,12 +66,69 @@ class With(Operator):
                     yield batch
 
 
+class CteRows:
+    """The rows of one WITH query in one execution: computed once, as far as somebody reads them."""
+
+    def __init__(self, cte: CteOperator, run: Run) -> None:
+        self._run = run
+        self._memo = run.memo
+        self._account = Account(run)
+        self._kept = KeptRows(self._account)
+        self._source = cte.plan.batches(run) if cte.step is None else _recursive(cte, cte.step, run)
+        self._failure: QueryError | None = None
+
+    async def _more(self) -> list[Row] | None:
+        if self._failure is not None:  # a subquery whose value was not needed has met it
+            raise self._failure
+        try:
+            batch = await _next(self._source, self._run, self._memo)
+        except QueryError as error:
+            self._failure = error
+            raise
+        if batch is not None:
+            self._kept.add(batch)
+        return batch
+
+    async def all(self) -> Iterable[list[Row]]:
+        """All batches."""
+        while await self._more() is not None:
+            breathe()
+        return self._kept
+
+    async def batches(self) -> Batches:
+        """The rows for one reader. One that falls behind another has all of them computed."""
+        taken = 0
+        while taken == self._kept.count:
+            batch = await self._more()
+            if batch is None:
+                return
+            taken += len(batch)
+            yield batch
+        for batch in await self.all():
+            if taken < len(batch):
+                yield batch[taken:] if taken else batch
+            taken = max(taken - len(batch), 0)
+
+    async def aclose(self) -> None:
+        """Give back what the query and its rows hold."""
+        with self._account:
+            await self._source.aclose()
+
+
+async def _next(source: Batches, run: Run, memo: dict[Any, Any]) -> list[Row] | None:
+    """The next batch of a query that has this memo, whichever its reader has."""
+    outside, run.memo = run.memo, memo
+    try:
+        return await anext(source, None)
+    finally:
+        run.memo = outside
+
+
 async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
     """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
     changes: list[int] = []
-    run.written = KeyTable()
-    with ExitStack() as accounts:
-        run.memo[_CHANGES] = changes, accounts
+    async with AsyncExitStack() as queries:
+        run.memo[_CHANGES] = changes, queries
         result = await work(run)
         for name in reversed(changes):
             await rows_of(run, name)
@@ -79,17 +136,9 @@ async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
 
 
 async def rows_of(run: Run, name: int) -> Iterable[list[Row]]:
-    """The rows of a CTE (or of the working table of a recursive one), made now if they are not there."""
-    found = run.ctes.get(name)
-    if found is None:
-        cte, account = run.memo[name]
-        found = KeptRows(account)
-        rows = cte.plan.batches(run) if cte.step is None else _recursive(cte, cte.step, run)
-        async with aclosing(rows) as source:
-            async for batch in source:
-                found.add(batch)
-        run.ctes[name] = found
-    return found
+    """All rows of a WITH query."""
+    rows: CteRows = run.memo[name]
+    return await rows.all()
 
 
 async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
@@ -118,25 +167,25 @@ async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
         while True:
             held.append(Account(run))
             working = KeptRows(held[-1])
-            outside = run.memo
-            run.memo = dict(outside)  # what inner queries remember is of this working table
-            if last is not None:
-                run.ctes[cte.name] = last
-            try:
-                async with aclosing(plan.batches(run)) as source:
-                    async for batch in source:
-                        if new := fresh(batch):
-                            working.add(new)
-            finally:
-                run.memo = outside
-                run.ctes.pop(cte.name, None)
+            memo = dict(run.memo)  # what inner queries remember is of this working table
+            async with aclosing(plan.batches(run)) as source:
+                while True:
+                    if last is not None:
+                        run.ctes[cte.name] = last
+                    try:
+                        batch = await _next(source, run, memo)
+                    finally:
+                        run.ctes.pop(cte.name, None)
+                    if batch is None:
+                        break
+                    if new := fresh(batch):
+                        working.add(new)
+                        yield new
             if len(held) > 1:
                 held.pop(0).close()
             if not working.count:
                 return
             await run.breathe(working.count + 20)
-            for batch in working:
-                yield batch
             plan, last = step, working
     finally:
         for one in held:
@@ -147,13 +196,6 @@ def _itself(row: Row) -> Row:
     return row
 
 
-def passes_on(body: nodes.Node) -> bool:
-    """Whether a query does no more than to pass on the rows of one WITH query, a row at a time."""
-    while isinstance(body, (nodes.Limit, nodes.Project, nodes.Filter)):
-        body = body.input
-    return isinstance(body, nodes.CteScan)
-
-
 class CteScan(Operator):
     """Rows of a CTE."""
 
@@ -161,19 +203,16 @@ class CteScan(Operator):
         super().__init__(columns)
         self._name = name
         self._pick = picker(positions)
-        self.only = False
-        """Whether nothing else reads the rows, and this once: those of a recursive query are made as they are read."""
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        pick = self._pick
-        if self.only and self._name not in run.ctes:
-            cte, _ = run.memo[self._name]
-            if cte.step is not None:
-                async with aclosing(_recursive(cte, cte.step, run)) as source:
-                    async for batch in source:
-                        yield [tuple(pick(row)) for row in batch]
-                return
-        for batch in await rows_of(run, self._name):
-            breathe()
-            if batch:
+        pick, given = self._pick, run.ctes.get(self._name)
+        if given is not None:
+            for batch in given:
+                breathe()
+                if batch:
+                    yield [tuple(pick(row)) for row in batch]
+            return
+        async with aclosing(run.memo[self._name].batches()) as source:
+            async for batch in source:
+                breathe()
                 yield [tuple(pick(row)) for row in batch]

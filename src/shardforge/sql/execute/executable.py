@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
+from shardforge.keytables import KeyTable
 from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
-from shardforge.sql.execute.context import NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
+from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
 from shardforge.sql.execute.ctes import with_changes
 from shardforge.sql.execute.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.fewrows import FewRows, few_rows
@@ -24,8 +26,9 @@ from shardforge.sql.execute.firstlock import FirstLock
 from shardforge.sql.execute.insert import Insert
 from shardforge.sql.execute.instead import InsertThroughTriggers
 from shardforge.sql.execute.instrument import Counters
-from shardforge.sql.execute.locking import Restart
+from shardforge.sql.execute.locking import Choices, Restart
 from shardforge.sql.execute.onerow import OneRow
+from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators import Change, chunks
 from shardforge.sql.execute.point import PointRead, point_read
 from shardforge.sql.execute.precautions import precautions_for
@@ -54,8 +57,11 @@ class Executable:
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
-        self._root = Compiler().compile(plan.root)
+        compiler = Compiler()
+        self._root = compiler.compile(plan.root)
         self._precautions = precautions_for(plan.root)
+        self.has_effects = compiler.has_effects()
+        """Whether it matters to others how many of its rows are taken."""
         self.point: PointRead | None = None
         """The way of a query for one row by its primary key."""
         self.short: PointRead | FewRows | None = None
@@ -70,7 +76,7 @@ class Executable:
             if isinstance(self._root, Change):
                 self.one_row = self._root.one_row
                 self.first_lock = self._root.first_lock
-        simple = self.point is None and not self._precautions.collects
+        simple = self.point is None and not self._precautions.collects and not self.has_effects
         self._query = plan.query if simple else None
         """What columns may answer."""
         self._was_large = False
@@ -88,7 +94,7 @@ class Executable:
         if isinstance(root, Change):
             return await self._change(root, context, params)
         rows: list[Row] = []
-        async with aclosing(self.stream(context, params)) as batches:
+        async with aclosing(self.stream(context, params, max_rows)) as batches:
             async for batch in batches:
                 rows += batch
                 if max_rows and len(rows) >= max_rows:
@@ -124,20 +130,44 @@ class Executable:
         """The first run that meets no changed row, and what it gave."""
         precautions = self._precautions
         begun: Any = None
-        while True:
-            run = Run(context, params)
-            if precautions.hides:
-                run.transaction.writes.hide()
-            if begun is not None:
-                run.memo[BEGUN] = begun
-            try:
-                return run, await (with_changes(work, run) if precautions.changes_in_with else work(run))
-            except Restart:
-                run.transaction.begin_statement()
-                if precautions.undoes:
-                    context.session.savepoints.undo_keeping_locks(_ATTEMPT)
-                else:
-                    begun = run.memo.get(BEGUN)
+        choices = Choices() if precautions.skips else None
+        advisory = None if context.session is None else context.session.advisory
+        first = last = 0 if advisory is None else len(advisory.journal)
+        try:
+            while True:
+                run = self._run(context, params)
+                if precautions.hides:
+                    run.transaction.writes.hide()
+                if precautions.changes_in_with:
+                    run.written = KeyTable()
+                if begun is not None:
+                    run.memo[BEGUN] = begun
+                if choices is not None:
+                    run.memo[Choices] = choices
+                try:
+                    result = await (with_changes(work, run) if precautions.keeps_with else work(run))
+                except Restart:
+                    run.transaction.begin_statement()
+                    if precautions.undoes:
+                        context.session.savepoints.undo_keeping_locks(_ATTEMPT)
+                    else:
+                        begun = run.memo.get(BEGUN)
+                    if choices is not None:
+                        choices.restart()
+                    if advisory is not None and not begun:  # a trigger that does not fire again keeps its locks
+                        last = len(advisory.journal)
+                    continue
+                if choices is not None:
+                    choices.release_unwanted(run.transaction)
+                return run, result
+        finally:
+            if advisory is not None and last > first:  # only now, or a waiter would get the lock between two runs
+                advisory.take_back(first, last)
+
+    def _run(self, context: ExecContext, params: Sequence[Any], wanted: int = 0) -> Run:
+        run = Run(context, params)
+        run.stops = self.has_effects and (self._precautions.stops or wanted != 0)
+        return run
 
     def check(self, params: Sequence[Any]) -> None:
         """Raise what running it with these parameters fails with in any case."""
@@ -146,25 +176,45 @@ class Executable:
         if self.plan.given is not None:
             self.plan.given.check(params)
 
-    def stream(self, context: ExecContext, params: Sequence[Any]) -> AsyncGenerator[list[Row], None]:
-        """The rows of a query (or of RETURNING), a batch at a time."""
+    def stream(self, context: ExecContext, params: Sequence[Any], wanted: int = 0) -> AsyncGenerator[list[Row], None]:
+        """The rows of a query (or of RETURNING), a batch at a time. `wanted`: no more will be taken; 0: all."""
         self.check(params)
-        return self._stream(context, params)
+        return self._stream(context, params, wanted)
 
-    async def _stream(self, context: ExecContext, params: Sequence[Any]) -> AsyncGenerator[list[Row], None]:
+    async def open(self, context: ExecContext, params: Sequence[Any], wanted: int) -> AsyncGenerator[list[Row], None]:
+        """As `stream`, where the rows may be wanted AS_FETCHED too: see `open_query`."""
+        batches = self.stream(context, params, wanted)
+        return await open_query(context, self.plan.root, batches) if wanted == AS_FETCHED else batches
+
+    async def _first_rows(self, count: int, run: Run) -> list[Row]:
+        run.stops = True
+        rows: list[Row] = []
+        async with aclosing(self._root.batches(run, count)) as batches:
+            async for batch in batches:
+                rows += batch
+                if len(rows) >= count:
+                    break
+        return rows
+
+    async def _stream(
+        self, context: ExecContext, params: Sequence[Any], wanted: int
+    ) -> AsyncGenerator[list[Row], None]:
         root = self._root
         if isinstance(root, Change):
             changed = await self._change(root, context, params)
             for batch in chunks(changed.rows):
                 yield batch
             return
-        if self._precautions.collects:
+        resumes = wanted == AS_FETCHED and self._precautions.resumes
+        if self._precautions.collects and not resumes:
+            work = partial(self._first_rows, wanted) if wanted > 0 else root.all_rows
             with Running(context, self.plan.root):
-                rows = await self._whole(root.all_rows, context, params)
+                rows = await self._whole(work, context, params)
             for batch in chunks(rows):
                 yield batch
             return
-        run = Run(context, params)
+        run = self._run(context, params, wanted)
+        run.resumes = resumes
         if self.point is not None:
             row = await self.point.read(run)
             if row is not None:
@@ -329,7 +379,7 @@ class Executable:
         measured = Executable.__new__(Executable)
         measured.plan = self.plan
         measured._root = Compiler(counters.wrap).compile(self.plan.root)
-        measured._precautions = self._precautions
+        measured._precautions, measured.has_effects = self._precautions, self.has_effects
         measured.point, measured.one_row, measured._query = None, None, None
         async with aclosing(measured.stream(context, params)) as batches:
             async for _ in batches:

@@ -20,7 +20,7 @@ from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.expressions import compile_optional, layout_of
 from shardforge.sql.execute.operators import Batches, Operator, chunks
 from shardforge.sql.execute.row_files import KeptRows, Parts, RowFile
-from shardforge.sql.execute.rows import join_keys_function
+from shardforge.sql.execute.rows import has_effects, join_keys_function
 from shardforge.sql.execute.scans import TableScanOperator, pairs
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.turns import breathe, each, parts
@@ -81,6 +81,7 @@ class _Join(Operator):
         self._left = left
         self._right = right
         self._matching = matching(condition, layout_of(left.columns + right.columns))
+        self.has_effects = has_effects(condition)
         self._left_nulls = (None,) * len(left.columns)
         self._right_nulls = (None,) * len(right.columns)
 
@@ -254,7 +255,7 @@ class HashJoin(_Join):
             at_once = self._plain and self._kind != "full" and _few(table)
             met = _Met()
             out = []
-            async with aclosing(lefts) as source:
+            async with aclosing(self.as_needed(lefts, run)) as source:
                 async for batch in source:
                     for part in chunks(batch, PROBE_ROWS):
                         for full in (
@@ -265,6 +266,8 @@ class HashJoin(_Join):
                             await run.breathe(len(full))
                             yield full
                         breathe()
+                    if out and run.stops:
+                        yield _taken(out)
             if out:
                 yield out
             for out in self._alone(table.values(), met) if self._kind == "full" else ():
@@ -408,12 +411,14 @@ class NestedLoop(_Join):
                 return
             rights, met = kept.as_sequence(), _Met()
             out = []
-            async with aclosing(self._left.batches(run)) as source:
+            async with aclosing(self.as_needed(self._left.batches(run), run)) as source:
                 async for batch in source:
                     for row in batch:
                         await run.breathe(len(rights))
                         for full in self._add(row, rights, run, met, out):
                             yield full
+                    if out and run.stops:
+                        yield _taken(out)
             if out:
                 yield out
             for out in self._alone(kept, met) if self._kind == "full" else ():
@@ -439,14 +444,14 @@ class NestedLoop(_Join):
                             if kind in ("semi", "anti"):
                                 break
                             out += joined
-                            if len(out) >= BATCH_ROWS:
+                            if len(out) >= BATCH_ROWS or run.stops:
                                 yield out
                                 out = []
                     if kind == ("anti" if alone else "semi"):
                         out.append(row)
                     elif alone and kind == "left":
                         out.append(row + self._right_nulls)
-                    if len(out) >= size:
+                    if len(out) >= size or (out and run.stops):
                         yield out
                         out = []
                         size = min(size * 2, BATCH_ROWS)
@@ -472,10 +477,12 @@ class IndexJoin(Operator):
         self._right = right
         self._matching = matching(condition, layout_of(left.columns + right.columns))
         self._right_nulls = (None,) * len(right.columns)
+        self.has_effects = right.has_effects or has_effects(condition)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         size = BATCH_ROWS if goal is None else max(goal, 1)
-        async with aclosing(self._left.batches(run, goal if self._kind == "left" else None)) as source:
+        lefts = self._left.batches(run, goal if self._kind == "left" else None)
+        async with aclosing(self.as_needed(lefts, run)) as source:
             async for batch in source:
                 start = 0
                 while start < len(batch):  # few at first, for who wants few rows: those behind them are not looked up

@@ -8,6 +8,7 @@ The clauses change their rows one clause after the other; where triggers fire, t
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import aclosing
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING
@@ -15,8 +16,8 @@ from typing import TYPE_CHECKING
 from shardforge.chunks import Pile
 from shardforge.errors import QueryError
 from shardforge.hashtables import key_set
-from shardforge.sql.execute.context import Account, Row, Run
-from shardforge.sql.execute.ctes import CteOperator, rows_of
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
 from shardforge.sql.execute.locking import Restart
 from shardforge.sql.execute.table_changing import TableChanging
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE
@@ -49,8 +50,8 @@ class Merge(TableChanging):
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted, updated or deleted, nothing)."""
-        with Account(run) as account:
-            run.memo[self._merged.name] = self._merged, account
+        async with aclosing(CteRows(self._merged, run)) as rows:
+            run.memo[self._merged.name] = rows
             run.ctes.pop(self._merged.name, None)
             await self._lock(run)
             if self._in_order:

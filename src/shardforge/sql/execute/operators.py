@@ -3,6 +3,9 @@
 An operator holds no state of an execution; it may run several times at once. `goal` tells a source that no more
 than so many rows will be taken: a hint that saves reading ahead. Whoever stops before the end closes the generator
 (`aclosing`), so that what a scan holds is given back at once.
+
+Where somebody may stop (`Run.stops`), an operator with side effects takes its rows one by one (`as_needed`), and no
+operator keeps rows back to fill a batch. So a row that nobody takes has no effect.
 """
 
 from __future__ import annotations
@@ -22,12 +25,13 @@ from shardforge.sql.execute.rows import (
     evaluated,
     evaluated_once,
     filter_function,
+    has_effects,
     kept,
     may_wait,
     project_function,
     row_function,
 )
-from shardforge.turns import breathe, parts
+from shardforge.turns import breathe, each, parts
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.firstlock import FirstLock
@@ -46,6 +50,9 @@ class Operator(ABC):
     selective = False
     """Whether it probably gives few rows, so that these tell which rows of a catalog table are needed."""
 
+    has_effects = False
+    """Whether its own work on a row may leave a trace."""
+
     def narrows(self, column: ColumnId) -> bool:
         """Whether it takes less time when only rows with certain values in a column are needed."""
         del column
@@ -59,6 +66,10 @@ class Operator(ABC):
     def batches(self, run: Run, goal: int | None = None) -> Batches:
         """The rows of one execution."""
 
+    def as_needed(self, source: Batches, run: Run) -> Batches:
+        """The batches that it works on: single rows, where its work on an untaken row would leave a trace."""
+        return _one_by_one(source) if run.stops and self.has_effects else source
+
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Every row, kept on an account (the statement's, when none is given)."""
         account = account or run.account
@@ -68,6 +79,13 @@ class Operator(ABC):
                 account.hold(batch)
                 rows += batch
         return rows
+
+
+async def _one_by_one(source: Batches) -> Batches:
+    async with aclosing(source):
+        async for batch in source:
+            for row in each(batch):
+                yield [row]
 
 
 class Change(Operator):
@@ -107,6 +125,7 @@ class ValuesScan(Operator):
         self._may_wait = may_wait(tuple(lists))
         self.acts = self._may_wait and acts(tuple(lists))
         """Whether each row is to be used before the next one is computed."""
+        self.has_effects = self._may_wait and has_effects(tuple(lists))
         self.single: Function | None = self._rows[0] if len(self._rows) == 1 and not self._may_wait else None
         """The one row, when there is one and it never has to wait."""
 
@@ -114,7 +133,7 @@ class ValuesScan(Operator):
         return len(self._rows)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        size = 1 if self.acts else BATCH_ROWS
+        size = 1 if self.acts or (run.stops and self.has_effects) else BATCH_ROWS
         for start in range(0, len(self._rows), size):
             yield await self._evaluated(self._rows[start : start + size], run)
 
@@ -146,6 +165,7 @@ class Filter(Operator):
         self._filter = filter_function(condition, source.layout)
         self._test = compile_expression(condition, source.layout)
         self._may_wait = may_wait(condition)
+        self.has_effects = self._may_wait and has_effects(condition)
         self._constant = constant_test(condition)
         self.selective = source.selective
 
@@ -159,7 +179,7 @@ class Filter(Operator):
         if self._constant is not None and not self._constant((), run):
             return
         keep = self._filter
-        async with aclosing(self._source.batches(run)) as source:
+        async with aclosing(self.as_needed(self._source.batches(run), run)) as source:
             async for batch in source:
                 rows = await kept(self._test, batch, run) if self._may_wait else keep(batch, run)
                 if rows:
@@ -174,6 +194,7 @@ class Project(Operator):
         self._source = source
         self._may_wait = may_wait(tuple(outputs))
         self._acts = self._may_wait and acts(tuple(outputs))
+        self.has_effects = self._may_wait and has_effects(tuple(outputs))
         self._row = row_function(outputs, source.layout)
         self._project = project_function(outputs, source.layout)
         self._passed = {
@@ -191,7 +212,7 @@ class Project(Operator):
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         project = self._project
-        async with aclosing(self._source.batches(run, goal)) as source:
+        async with aclosing(self.as_needed(self._source.batches(run, goal), run)) as source:
             async for batch in source:
                 if self._acts:
                     for row in batch:  # whoever inserts it does so before the next one is computed

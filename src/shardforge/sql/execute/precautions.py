@@ -15,19 +15,28 @@ class Precautions(NamedTuple):
 
     changes_in_with: bool
     """Whether WITH has changes, so that two parts of the statement may meet the same row."""
+    keeps_with: bool
+    """Whether it changes rows and has WITH, whose queries then last to its end."""
     collects: bool
     """Whether a query may begin again, so that it hands out no row before it has all."""
     hides: bool
     """Whether it may read after it has written. It reads the tables as they were before."""
     undoes: bool
     """Whether it may have written when it begins again."""
+    stops: bool
+    """Whether a part of it may leave rows of another part untaken."""
+    skips: bool
+    """Whether it says SKIP LOCKED."""
+    resumes: bool
+    """Whether nothing but its outputs and LIMIT come behind its locks, so that a cursor can take them row by row."""
 
 
 def precautions_for(root: nodes.Node) -> Precautions:
     """What the plan needs."""
     found = nodes.all_below(root)
     in_with = any(cte.modifies for node in found if isinstance(node, nodes.With) for cte in node.ctes)
-    locks = any(isinstance(node, nodes.LockRows) for node in found)
+    lockers = [node for node in found if isinstance(node, nodes.LockRows)]
+    locks = bool(lockers)
     if in_with:
         hides = undoes = True
     elif isinstance(root, nodes.Merge):
@@ -36,7 +45,18 @@ def precautions_for(root: nodes.Node) -> Precautions:
         hides, undoes = _of_change(root, locks=locks)
     else:
         hides, undoes = False, locks and acts(root)
-    return Precautions(in_with, locks or in_with, hides, undoes)
+    root_changes = isinstance(root, nodes.Modification | nodes.Merge)
+    stops = any(isinstance(node, nodes.Limit | nodes.Apply | nodes.NestedLoop) for node in found)
+    skips = any(node.policy == "skip" for node in lockers)
+    resumes = len(lockers) == 1 and not in_with and _below_outputs(root) is lockers[0]
+    keeps_with = in_with or (root_changes and any(isinstance(node, nodes.With) for node in found))
+    return Precautions(in_with, keeps_with, locks or in_with, hides, undoes, stops, skips, resumes)
+
+
+def _below_outputs(node: nodes.Node) -> nodes.Node:
+    while isinstance(node, nodes.Limit | nodes.Project):
+        node = node.input
+    return node
 
 
 def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:

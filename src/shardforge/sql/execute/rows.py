@@ -35,6 +35,18 @@ def acts(values: Any) -> bool:
     return any(call.volatile == "v" and call.proc >= FIRST_USER_OID for call in calls)
 
 
+_HARMLESS: Final = frozenset(
+    {"random", "gen_random_uuid", "gen_random_bytes", "uuid_generate_v4", "clock_timestamp", "timeofday"}
+)
+"""Volatile functions whose needless call nobody notices."""
+
+
+def has_effects(values: Any) -> bool:
+    """Whether evaluating may leave a trace: a lock, a written row, a number drawn from a sequence."""
+    calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
+    return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name not in _HARMLESS) for call in calls)
+
+
 _CONSTANT: Final = (tree.Const, tree.Param, tree.Call, tree.BoolOp, tree.Relabel, tree.IoCast, tree.NullTest, MayHold)
 
 

@@ -16,7 +16,7 @@ from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.own_rows import has_own, own_last
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
-from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, kept, may_wait
+from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, has_effects, kept, may_wait
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.txn.coordinator import RemoteFilter
 
@@ -176,6 +176,7 @@ class TableScanOperator(Operator):
             if node.condition is not None and may_wait(node.condition)
             else None
         )
+        self.has_effects = self._test is not None and has_effects(node.condition)
         self._constant = constant_test(node.condition)
         self._in_any_order = not node.order and node.access.whole and self.access.primary
         self._maker = self._remote_filter_maker()
@@ -225,7 +226,7 @@ class TableScanOperator(Operator):
             found = own_last(pairs(self.access, run, (), None, self.remote_filter(run, goal)), writes)
         else:
             found = pairs(self.access, run, (), goal if exact else None, self.remote_filter(run, goal))
-        async with aclosing(found) as chunks:
+        async with aclosing(self.as_needed(found, run)) as chunks:
             async for chunk in chunks:
                 rows = rows_of(chunk)
                 if test is not None:

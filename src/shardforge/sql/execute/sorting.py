@@ -177,7 +177,7 @@ class Limit(Operator):
         if limit == 0:
             return
         needed = None if limit is None else limit + skip
-        if needed is None and goal is not None:
+        if goal is not None and (limit is None or goal < limit):
             needed = goal + skip
         left = limit
         last: Row | None = None

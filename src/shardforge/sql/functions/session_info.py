@@ -17,14 +17,14 @@ from shardforge.sql.types.values import Array
 
 
 @implements("currtid_byrelname", context=True)
-def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None) -> Any:
+def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None, name: str = "") -> Any:
     """A part of the key of the row that a cursor stands on: see `bind.current_of`. Raises: 34000, 24000."""
     if place is None:
         raise unsupported("currtid2")
     found = context.session.cursors.get(cursor)
     if found is None:
         raise QueryError(f'cursor "{cursor}" does not exist', "34000")
-    return found.places.key_of(cursor, table, place)
+    return found.places.key_of(cursor, table, place, name)
 
 
 @implements("PG_char_to_encoding")

@@ -25,10 +25,20 @@ def xid_of(number: int) -> int:
     return number & 0xFFFF_FFFF
 
 
-@implements("pg_current_xact_id", "pg_current_xact_id_if_assigned", context=True)
+@implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
     """The number of the transaction that the statement is in."""
+    context.session.numbered_us = context.transaction_us
     return transaction_number(context.transaction_us, context.session.process_id)
+
+
+@implements("pg_current_xact_id_if_assigned", context=True)
+def current_transaction_if_assigned(context: EvalContext) -> int | None:
+    """The same, once the transaction has written or locked a row, or was asked for its number."""
+    session = context.session
+    transaction = session.open_transaction
+    wrote = transaction is not None and (transaction.has_written or len(transaction.locks) > 0)
+    return current_transaction(context) if wrote or session.numbered_us == context.transaction_us else None
 
 
 implements("xid_age", "mxid_age")(lambda xid: 0)

@@ -103,6 +103,8 @@ def _is_here(part: Any) -> bool:
             return len(lists) <= INSERTED_MAX
         case nodes.FunctionScan(rows=rows):  # of long VALUES it is known how many there are
             return rows <= FUNCTION_ROWS
+        case nodes.LockRows(policy=policy):
+            return policy != "skip"  # a run that begins again gives locks back, which only the leading node can do
         case nodes.TableChange():
             return _changes_here(part)
         case nodes.Delete(change=change):

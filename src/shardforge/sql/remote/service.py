@@ -47,7 +47,6 @@ from shardforge.sql.remote.messages import (
     encode,
 )
 from shardforge.sql.session.belongings import NOTHING, Belongings, belongings_of, restore
-from shardforge.sql.session.cursors import settle, unsettled
 from shardforge.sql.session.session import Session
 from shardforge.turns import in_turns, paced
 from shardforge.txn.coordinator import WaitPolicy
@@ -196,7 +195,7 @@ class TransactionService:
         request, session = step.request, self._session
         if not isinstance(request, Lock) or not _is_plain(request) or step.writes or not step.flags & FIRST:
             return None
-        if self._scans or session.overlay is not None or session.status == "E" or unsettled(session.cursors):
+        if self._scans or session.overlay is not None or session.status == "E":
             return None
         try:
             self._begin(step)
@@ -340,7 +339,6 @@ class TransactionService:
             await self._end_scans()
         if session.overlay is not None:
             return False
-        await settle(session, "")
         await transaction.stream()
         transaction.begin_statement()
         await self._lock_tables(step.tables)

@@ -326,8 +326,12 @@ class RemoteSession(Session):
             return None
         return self._read_now(self.index, prepared, params)
 
-    async def run(self, prepared: Prepared, params: Sequence[Any] = (), *, declined: bool = False) -> Outcome:
+    async def run(
+        self, prepared: Prepared, params: Sequence[Any] = (), wanted: int = 0, *, declined: bool = False
+    ) -> Outcome:
         """As in any session. Raises LeaderNeededError."""
+        if wanted and prepared.executable is not None and prepared.executable.has_effects:
+            raise LeaderNeededError  # only a cursor of the leading node locks rows as they are fetched
         outcome = None if declined else self.run_now(prepared, params)
         if outcome is None and self.reads_replicas(prepared):
             index = self.index

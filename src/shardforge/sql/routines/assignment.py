@@ -17,7 +17,7 @@ from shardforge.sql.bind.tree import Expression, FieldSelect, OutputColumn, Para
 from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.routines.conversion import Given, as_row, converted
-from shardforge.sql.routines.extra_checks import extra_check
+from shardforge.sql.routines.extra_checks import extra_check, is_on
 from shardforge.sql.routines.fragments import Rows, value_of
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Fragment, Into, Target
@@ -200,6 +200,11 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
 def _uneven(frame: Frame) -> None:
     error = QueryError("number of source and target fields in assignment does not match", "42804")
     extra_check(frame.host.settings, frame.host.notice, "strict_multi_assignment", error)
+
+
+def rows_for(frame: Frame, into: Into) -> int:
+    """How many rows INTO takes of a query: a second one only where that is a fault."""
+    return 2 if into.strict or is_on(frame.host.settings, "too_many_rows") else 1
 
 
 def put_into(frame: Frame, into: Into, found: Rows, *, changes: bool) -> None:

@@ -57,7 +57,7 @@ CONTEXT_MAX: Final = 10_000
 STEPS_BEFORE_PAUSE: Final = 1_000
 """Statements of bodies that run before other sessions do, in programs without a clock for that."""
 BODIES_MAX: Final = 500
-MakeCursor = Callable[[str, tuple[OutputColumn, ...], list[Any], bool], Any]
+MakeCursor = Callable[[str, Any, bool], Any]
 
 
 class Pace:
@@ -117,6 +117,8 @@ class Routines:
         self._host = host
         self._bodies = bodies
         self.make_cursor = make_cursor
+        self.loops: list[Any] = []
+        """The cursors of the FOR loops that run."""
         self.pace = Pace()
         self.python = Interpreter(enabled=host.runs_python)
         self._languages = {"sql": run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}

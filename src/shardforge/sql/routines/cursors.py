@@ -1,15 +1,15 @@
 """Cursors of a body: OPEN, FETCH, MOVE, CLOSE. They are the session's, so that a caller can go on with them.
 
-The rows are read when the cursor is opened, so what the body changes meanwhile is not among them.
+A cursor gives the rows as they were when it was opened. They are read then, unless reading has side effects.
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_open, exec_stmt_fetch).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.assignment import store
 from shardforge.sql.routines.fragments import Rows, rows_of, value_of
@@ -30,22 +30,7 @@ async def rows_of_bound(frame: Frame, call: syntax.CursorCall) -> Rows:
 async def _rows(frame: Frame, query: syntax.Fragment | syntax.Dynamic) -> Rows:
     if frame.body.changes_current and isinstance(query, syntax.Fragment):
         query.keyed = True
-    return await rows_of(frame, query)
-
-
-class Passed:
-    """The rows of a loop over a cursor, which stands on the one that the loop is at."""
-
-    def __init__(self, rows: Sequence[Any], cursor: Any) -> None:
-        self._rows = rows
-        self._places = cursor.places
-
-    def __len__(self) -> int:
-        return len(self._rows)
-
-    def __iter__(self) -> Iterator[Any]:
-        for row in self._rows:
-            yield from self._places.passed([row])
+    return await rows_of(frame, query, AS_FETCHED)
 
 
 async def do_open(frame: Frame, statement: syntax.Open) -> None:
@@ -62,7 +47,7 @@ async def do_open(frame: Frame, statement: syntax.Open) -> None:
     rows = await rows_of_bound(frame, source) if isinstance(source, syntax.CursorCall) else await _rows(frame, source)
     if not rows.columns:
         raise QueryError("cannot open a cursor for a statement that returns no rows", "42P11")
-    host.cursors[name] = host.routines.make_cursor(name, rows.columns, rows.rows, statement.scroll)
+    host.cursors[name] = host.routines.make_cursor(name, rows, statement.scroll)
     frame.values[statement.slot] = name
 
 

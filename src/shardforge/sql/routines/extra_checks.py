@@ -25,6 +25,11 @@ def checks_in(value: str) -> tuple[str, ...]:
     return names
 
 
+def is_on(settings: Any, check: str) -> bool:
+    """Whether a check raises an error or warns."""
+    return any(check in checks_in(settings.get(name)) for name in ("plpgsql.extra_errors", "plpgsql.extra_warnings"))
+
+
 def extra_check(settings: Any, notice: Notice, check: str, finding: QueryError) -> None:
     """Raise what a check has found, warn of it, or let it pass, as the settings say."""
     if check in checks_in(settings.get("plpgsql.extra_errors")):

@@ -7,8 +7,9 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_eval_expr, exec_simple
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -17,6 +18,7 @@ from shardforge.sql.bind.current_of import with_keys
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.execute.rows import may_wait
@@ -24,6 +26,7 @@ from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.conversion import Given, cast
 from shardforge.sql.routines.frame import Frame
+from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.syntax import Dynamic, Fragment
 from shardforge.sql.routines.variables import Meaning, Names, Shape, Variable
 from shardforge.sql.types import oids
@@ -62,6 +65,8 @@ class Rows:
     columns: tuple[OutputColumn, ...]
     rows: list[Any]
     count: int
+    later: AsyncIterator[list[Any]] | None = None
+    """In place of `rows`, where they are wanted AS_FETCHED and fetching has side effects. It has to be closed."""
 
 
 def _fits(shapes: dict[int, Shape], values: Sequence[Any]) -> bool:
@@ -138,17 +143,33 @@ async def truth_of(frame: Frame, fragment: Fragment) -> bool:
 
 
 async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Rows:
-    """Run a statement: its rows, no more than `most` of a query unless that is 0."""
+    """Run a statement: its rows, no more than `most` of a query unless that is 0 or AS_FETCHED."""
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
     if plan is None or not frame.host.is_fresh(plan.prepared) or not _fits(plan.shapes, frame.values):
         statement = _single(source.text) if plan is None else plan.statement
-        if plan is None and source.keyed:
-            query = with_keys(statement.node, frame.host.catalog, frame.host.search_path)
-            statement = replace(statement, node=query)
         plan = source.plan = _prepare_query(frame, source, statement)
+        if source.keyed:
+            plan.prepared = with_places(frame.host, plan.prepared)
     return await _run(frame, source, plan, most)
+
+
+def with_places(host: Host, prepared: Any) -> Any:
+    """A cursor's query, prepared with the keys of its rows if WHERE CURRENT OF can change them."""
+    statement = prepared.parsed()
+    query = with_keys(statement.node, host.catalog, host.search_path)
+    if query is statement.node:
+        return prepared
+    try:
+        keyed = host.prepare_parsed(
+            replace(statement, node=query), prepared.parameter_types, variables=prepared.variables
+        )
+        if host.access is not None:
+            host.access.check(keyed.needs)
+    except QueryError:  # it has aggregates, or its user may not read the keys
+        return prepared
+    return keyed
 
 
 def _single(text: str) -> Statement:
@@ -175,13 +196,20 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     """The rows of a prepared statement."""
     if prepared.kind == "transactionstmt":
         raise QueryError("unsupported transaction command in PL/pgSQL", "0A000")
-    outcome = await run_undescribed(frame.host.run, prepared, params)
+    if prepared.kind != "select":
+        most = 0
+    elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
+        most = 0  # nobody can tell that they are read at once
+    run = partial(frame.host.run, wanted=most) if most else frame.host.run
+    outcome = await run_undescribed(run, prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     if outcome.batches is None:
         rows = outcome.rows or [] if shown else []
         last = outcome.tag.rsplit(" ", 1)[-1]
         return Rows(columns, rows, int(last) if last.isdigit() else len(rows))
+    if most == AS_FETCHED:
+        return Rows(columns, [], 0, outcome.batches)
     found: list[Any] = []
     try:
         async for batch in outcome.batches:
@@ -215,7 +243,10 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
         tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
         variables = Meaning(tables, [Variable("", oid) for oid in types], {}, frame.host.catalog)
     found = Rows((), [], 0)
-    for statement in parse(text):
+    statements = parse(text)
+    if most == AS_FETCHED and len(statements) > 1:
+        raise QueryError("cannot open multi-query plan as cursor", "42P11")
+    for statement in statements:
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
         prepared = frame.host.prepare_parsed(replace(statement, offset=0), types, variables=variables)

@@ -12,8 +12,9 @@ from shardforge.chunks import Pile, frozen
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.sql.bind.pathways import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.routines import cursors, syntax
-from shardforge.sql.routines.assignment import assign, put_into, put_row, record_of, store
+from shardforge.sql.routines.assignment import assign, put_into, put_row, record_of, rows_for, store
 from shardforge.sql.routines.conditions import matches
 from shardforge.sql.routines.conversion import as_row, converted
 from shardforge.sql.routines.fragments import Rows, rows_of, truth_of, value_of
@@ -207,31 +208,48 @@ async def _for_range(frame: Frame, statement: syntax.ForRange) -> Signal:
 
 
 async def _for_rows(frame: Frame, statement: syntax.ForRows) -> Signal:
-    if isinstance(statement.source, syntax.CursorCall):
-        rows = await cursors.rows_of_bound(frame, statement.source)
-        if frame.body.changes_current:
-            return await _each_current(frame, statement, frame.values[statement.source.slot], rows)
+    source, name = statement.source, ""
+    if isinstance(source, syntax.CursorCall):
+        if frame.body.changes_current:  # its statements name the cursor
+            name = frame.values[source.slot]
+            if name in frame.host.cursors:
+                raise QueryError(f'cursor "{name}" already in use', "42P03")
+        rows = await cursors.rows_of_bound(frame, source)
     else:
-        rows = await rows_of(frame, statement.source)
-    return await _each(frame, statement, rows.columns, rows.rows)
-
-
-async def _each_current(frame: Frame, statement: syntax.ForRows, name: str, rows: Rows) -> Signal:
-    """The loop over a cursor that others can name meanwhile."""
-    if name in frame.host.cursors:
-        raise QueryError(f'cursor "{name}" already in use', "42P03")
-    cursor = frame.host.cursors[name] = frame.host.routines.make_cursor(name, rows.columns, rows.rows, False)
+        rows = await rows_of(frame, source, AS_FETCHED)
+    if rows.later is None and not name:
+        return await _each(frame, statement, rows.columns, rows.rows)
+    host = frame.host
+    cursor = host.routines.make_cursor(name, rows, False)
+    host.routines.loops.append(cursor)
+    if name:
+        host.cursors[name] = cursor
     try:
-        return await _each(frame, statement, cursor.columns, cursors.Passed(rows.rows, cursor))
+        return await _each_fetched(frame, statement, cursor)
     finally:
-        frame.host.cursors.pop(name, None)
+        host.routines.loops.pop()
+        if name:
+            host.cursors.pop(name, None)
+        await cursor.close()
+
+
+async def _each_fetched(frame: Frame, statement: syntax.ForRows, cursor: Any) -> Signal:
+    found = False
+    while rows := await cursor.forward(1):
+        found = True
+        put_row(frame, statement.into, cursor.columns, rows[0])
+        signal = await run_body(frame, statement.body)
+        if not _goes_on(signal, statement.label):
+            _set_found(frame, true=True)
+            return _after(signal, statement.label)
+    if not found:
+        put_row(frame, statement.into, cursor.columns, None)
+    _set_found(frame, true=found)
+    return None
 
 
 async def _each(
-    frame: Frame,
-    statement: syntax.ForRows | syntax.Foreach,
-    columns: Sequence[OutputColumn],
-    rows: Sequence[Any] | cursors.Passed,
+    frame: Frame, statement: syntax.ForRows | syntax.Foreach, columns: Sequence[OutputColumn], rows: Sequence[Any]
 ) -> Signal:
     pace = frame.host.routines.pace
     for row in rows:
@@ -373,7 +391,7 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
         frame.word = "CALL"
         await frame.host.routines.call_within(frame, source)
         return None
-    found = await rows_of(frame, source, 2 if into is not None else 0)
+    found = await rows_of(frame, source, 0 if into is None else rows_for(frame, into))
     dynamic = isinstance(source, syntax.Dynamic)
     changes = isinstance(source, syntax.Fragment) and source.plan.prepared.kind in _CHANGES
     if into is not None:
@@ -402,6 +420,9 @@ async def _end_transaction(frame: Frame, statement: syntax.EndTransaction) -> Si
         raise TransactionError(f"cannot {word} while a subtransaction is active", "2D000")
     settings = frame.host.settings
     modes = [(name, settings.show(name)) for name in TRANSACTION_MODES] if statement.chain else []
+    for cursor in frame.host.routines.loops:  # the loops go on in the next transaction
+        await cursor.materialize()
+        cursor.survives = True
     if statement.commit:
         await frame.host.commit()
     else:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -78,6 +79,8 @@ class SessionLocks:
         self._held: dict[bytes, _Holds] = {}
         self.transactional: list[tuple[bytes, bool]] = []
         """What the transaction holds, as (key, shared), in the order in which it was taken."""
+        self.journal: list[tuple[bytes, bool, int]] = []
+        """How the session's own counts have changed in this transaction, as (key, shared, by how much)."""
 
     @property
     def _table(self) -> LockTable:
@@ -150,6 +153,7 @@ class SessionLocks:
             self._session.instance.store.coordinator.waits.sessions[self._number] = self._transaction
         if not transactional:
             holds.counts[shared] += 1
+            self.journal.append((key, shared, 1))
         elif shared not in holds.transactional:
             holds.transactional.add(shared)
             self.transactional.append((key, shared))
@@ -165,8 +169,21 @@ class SessionLocks:
             self._session.notice("WARNING", "01000", f"you don't own a lock of type {mode}")
             return False
         holds.counts[shared] -= 1
+        self.journal.append((key, shared, -1))
         self._relax(key, holds)
         return True
+
+    def take_back(self, first: int, last: int) -> None:
+        """Give back what a part of the journal took: the statement that took it has been run again."""
+        taken: Counter[tuple[bytes, bool]] = Counter()
+        for key, shared, change in self.journal[first:last]:
+            taken[key, shared] += change
+        del self.journal[first:last]
+        for (key, shared), count in taken.items():
+            holds = self._held.get(key)
+            if count > 0 and holds is not None:
+                holds.counts[shared] = max(holds.counts[shared] - count, 0)
+                self._relax(key, holds)
 
     def release_all(self) -> None:
         """Give back all locks of the session; its transaction keeps its own."""

@@ -219,7 +219,10 @@ class _BinaryOut(_Out):
 
 async def _copy_from(session: Session, node: Node, prepared: Prepared) -> Outcome:
     if session.read_only:
-        raise read_only.refusal("COPY FROM", "" if session.past is None else session.past.hint)
+        name = node["relation"]
+        table = session.catalog.relation(name.get("schemaname"), name["relname"], session.search_path)
+        if not read_only.admits(session, table):
+            raise read_only.refusal("COPY FROM", "" if session.past is None else session.past.hint)
     copy = await _copy_in(session, node, prepared)
     return Outcome(copy_in=_Watched(copy[0], session, copy[1].id))
 

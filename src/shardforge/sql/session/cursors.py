@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
@@ -11,71 +10,27 @@ from shardforge.sql.bind.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.execute.operators import chunks
-from shardforge.sql.execute.row_files import RowFile
-from shardforge.sql.execute.spill import SpillFile
-from shardforge.sql.plan import nodes
+from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.outcome import Outcome, Row
-from shardforge.sql.session.prepared import Prepared
-from shardforge.turns import breathe, paced
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-
-
-QUIET: Final = frozenset({"closeportalstmt", "fetchstmt", "transactionstmt", "variablesetstmt", "variableshowstmt"})
-"""Statements that neither read at a new snapshot nor change rows."""
+from shardforge.turns import breathe
 
 
 class RowSource:
-    """A forward-only stream of rows that can be read in any portions.
+    """A forward-only stream of rows that can be read in any portions."""
 
-    `reads_on`: whether the query reads more, at the snapshot of that moment, after its first rows have been given out.
-    Then all its rows have to be read before another statement begins (`settle`).
-    """
-
-    def __init__(
-        self, columns: tuple[OutputColumn, ...], batches: AsyncIterator[list[Row]], *, reads_on: bool = False
-    ) -> None:
+    def __init__(self, columns: tuple[OutputColumn, ...], batches: AsyncIterator[list[Row]]) -> None:
         self.columns = columns
         self._batches = batches
-        self._reads_on = reads_on
-        self._begun = False
-        self._reading = False
         self._rest: list[Row] = []
         self._failure: DatabaseError | None = None
         self.exhausted = False
 
     async def begin(self) -> None:
-        """Read the first rows. What is changed from now on is not seen in any of them."""
+        """Read the first rows ahead."""
         try:
-            self._rest = await self._next() or []
+            self._rest = await anext(self._batches, None) or []
         except DatabaseError as error:  # whoever fetches rows is told
             self._failure = error
-
-    async def _next(self) -> list[Row] | None:
-        self._begun = self._reading = True
-        try:
-            return await anext(self._batches, None)
-        finally:
-            self._reading = False
-
-    @property
-    def unsettled(self) -> bool:
-        """Whether the next statement would change what rows are still to come."""
-        return self._reads_on and self._begun and not self._reading and not self.exhausted and self._failure is None
-
-    async def settle(self, file: SpillFile) -> None:
-        """Read all rows there are, those that do not fit into memory into the file."""
-        rest = RowFile(file)
-        try:
-            while (batch := await self._next()) is not None:
-                rest.add(batch)
-        except DatabaseError as error:
-            file.close()
-            self._failure = error
-            return
-        self._reads_on = False
-        self._batches = _kept(rest, file)
 
     async def fetch(self, count: int) -> list[Row]:
         """Up to `count` rows (all for 0); fewer means that there are no more."""
@@ -83,7 +38,7 @@ class RowSource:
             raise self._failure
         rows = Pile(self._rest)
         while not self.exhausted and (count == 0 or len(rows) < count):
-            batch = await self._next()
+            batch = await anext(self._batches, None)
             if batch is None:
                 self.exhausted = True
             else:
@@ -103,9 +58,7 @@ class RowSource:
         """Give up what the stream holds."""
         self._rest = []
         self.exhausted = True
-        close = getattr(self._batches, "aclose", None)
-        if close is not None:
-            await close()
+        await _close(self._batches)
 
 
 class Cursor:
@@ -121,6 +74,8 @@ class Cursor:
         self.columns = self.places.columns
         self.statement = statement
         self.hold = hold
+        self.survives = False
+        """Whether it has all its rows and outlives every transaction, also one that is rolled back."""
         self.scroll = scroll
         self._source = source
         self._rows: list[Row] = Pile()
@@ -128,11 +83,6 @@ class Cursor:
         """So many rows came before `_rows`, and are not kept."""
         self._position = 0
         self._failed = False
-
-    @property
-    def source(self) -> RowSource:
-        """Where its rows come from."""
-        return self._source
 
     async def materialize(self) -> None:
         """Fetch everything: a held cursor outlives its transaction."""
@@ -213,46 +163,30 @@ class Cursor:
         await self._source.close()
 
 
-def reads_on(prepared: Prepared) -> bool:
-    """Whether a query reads more after it has given out its first rows, as `RowSource` wants to know."""
-    return prepared.executable is not None and _reads_on(prepared.executable.plan.root)
-
-
-def _reads_on(node: nodes.Node) -> bool:
-    if isinstance(node, nodes.Sort | nodes.Aggregate | nodes.ValuesScan):
-        return False  # all rows are read before the first is given out
-    if isinstance(node, nodes.TableScan):  # begun, it goes on as it began
-        return not node.access.index.primary or node.access.spans > 1
-    if isinstance(node, nodes.Filter | nodes.Project | nodes.Limit):
-        return any(map(_reads_on, nodes.children(node)))
-    return True
-
-
-def unsettled(cursors: Mapping[str, Cursor]) -> list[Cursor]:
-    """Those of which rows have to be read before the next statement."""
-    return [cursor for cursor in cursors.values() if cursor.source.unsettled]
-
-
-async def settle(session: Session, kind: str) -> None:
-    """A statement of this kind is about to begin: no cursor may show what it changes, or what has changed meanwhile."""
-    if kind not in QUIET and session.past is None:  # who reads the past stays at one moment while a cursor is open
-        for cursor in unsettled(session.cursors):
-            await paced(cursor.source.settle(session.instance.spill.file()))
-
-
-async def _kept(rows: RowFile, file: SpillFile) -> AsyncIterator[list[Row]]:
-    try:
-        for block in rows:
-            yield block
-    finally:
-        file.close()
+async def end_cursors(cursors: dict[str, Cursor], *, committed: bool) -> None:
+    """A transaction has ended: close its cursors, but for those that it has committed WITH HOLD."""
+    for cursor in list(cursors.values()):
+        cursor.survives = cursor.survives or (cursor.hold and committed)
+        if not cursor.survives:
+            await cursor.close()
+            del cursors[cursor.name]
 
 
 async def later(run: Callable[[], Awaitable[Outcome]]) -> AsyncIterator[list[Row]]:
     """The rows of a statement that runs when the first of them are asked for."""
     outcome = await run()
-    async for batch in outcome.batches or once(outcome.rows or []):
-        yield batch
+    batches = outcome.batches or once(outcome.rows or [])
+    try:
+        async for batch in batches:
+            yield batch
+    finally:
+        await _close(batches)
+
+
+async def _close(batches: AsyncIterator[list[Row]]) -> None:
+    close = getattr(batches, "aclose", None)
+    if close is not None:
+        await close()
 
 
 async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:
@@ -272,6 +206,7 @@ async def _in_batches(rows: list[Row]) -> AsyncIterator[list[Row]]:
         yield batch
 
 
-def cursor_over(name: str, columns: tuple[OutputColumn, ...], rows: list[Row], scroll: bool) -> Cursor:
-    """A cursor over rows that have been read."""
-    return Cursor(name, RowSource(columns, once(rows)), scroll=scroll, hold=False, statement="")
+def cursor_over(name: str, found: Rows, scroll: bool) -> Cursor:
+    """A cursor over the rows of a statement in a routine."""
+    source = RowSource(found.columns, found.later or once(found.rows))
+    return Cursor(name, source, scroll=scroll, hold=False, statement="")

@@ -29,19 +29,25 @@ async def before_commit(session: Session, transaction: Transaction | None) -> bo
     if transaction is not None and await commit_key.committed_before(session, transaction):
         await transaction.rollback()
         return False
-    for cursor in session.cursors.values():
-        if cursor.hold:
-            await cursor.materialize()
-    if transaction is not None:
+    if transaction is None:
+        await _hold_cursors(session)
+    else:
         await _finish(session, transaction)
         commit_key.record(session, transaction)
     return True
 
 
+async def _hold_cursors(session: Session) -> None:
+    for cursor in list(session.cursors.values()):
+        if cursor.hold:
+            await cursor.materialize()
+
+
 async def _finish(session: Session, transaction: Transaction) -> None:
-    """Deferred checks, and what ON COMMIT says."""
-    session.take_back(transaction)  # for what deferred triggers run
+    """Held cursors, deferred checks, and what ON COMMIT says."""
+    session.take_back(transaction)  # for what their functions and deferred triggers run
     try:
+        await _hold_cursors(session)
         await session.context().before_commit(transaction)
     finally:
         session.take_back(None)

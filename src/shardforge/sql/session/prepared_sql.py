@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
-from shardforge.sql.bind.current_of import with_keys
+from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Statement
-from shardforge.sql.session.cursors import Cursor, RowSource, once, reads_on
+from shardforge.sql.routines.fragments import with_places
+from shardforge.sql.session.cursors import Cursor, RowSource, once
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.prepared import Prepared, release_all
 from shardforge.sql.session.table_use import prepare_locked
@@ -118,17 +119,14 @@ async def declare(session: Session, node: Node, prepared: Prepared, params: Sequ
         raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
     if name in session.cursors:
         raise QueryError(f'cursor "{name}" already exists', "42P03")
-    query = node["query"]
-    if "lockingClause" in query.get("SelectStmt", ()):
-        query = with_keys(query, session.catalog, session.search_path)
     inner = await prepare_locked(
-        session, replace(prepared.statement, node=query), prepared.parameter_types, prepared.variables
+        session, replace(prepared.statement, node=node["query"]), prepared.parameter_types, prepared.variables
     )
-    outcome = await session.run(inner, params)
-    batches = outcome.batches or once(outcome.rows or [])
-    source = RowSource(inner.columns or (), batches, reads_on=reads_on(inner))
-    if "lockingClause" not in query.get("SelectStmt", ()):  # rows are locked when they are fetched
-        await source.begin()
+    inner = with_places(session, inner)
+    outcome = await session.run(inner, params, AS_FETCHED)
+    source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
+    if inner.executable is None or not inner.executable.has_effects:
+        await source.begin()  # the columnar copy answers as of the moment at which it is first asked
     session.cursors[name] = Cursor(
         name, source, scroll=not options & CURSOR_NO_SCROLL, hold=hold, statement=prepared.text
     )

@@ -31,6 +31,7 @@ class Savepoint:
     tables: dict[int, int]
     """The table locks."""
     cursors: tuple[Cursor, ...]
+    read_only: bool
 
 
 class Savepoints:
@@ -64,6 +65,7 @@ class Savepoints:
                 frozenset(session.large_objects.opened),
                 dict(session.lock_owner.held),
                 tuple(session.cursors.values()),
+                session.settings.reads_only,
             )
         )
 
@@ -71,6 +73,8 @@ class Savepoints:
         """RELEASE SAVEPOINT: it and those after it are forgotten, their changes kept. Raises: 3B001."""
         offset = self._find(name)
         self._session.transaction().release(self._all[offset].mark)
+        if self._session.settings.reads_only and not self._all[offset].read_only:  # READ ONLY ends with its savepoint
+            self._session.settings.set("transaction_read_only", "off", local=True)
         del self._all[offset:]
 
     async def rollback_to(self, name: str) -> None:

@@ -43,7 +43,7 @@ from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.catalog_functions import CatalogFunctions
 from shardforge.sql.session.channels import SessionChannels
 from shardforge.sql.session.client_node import ClientNode
-from shardforge.sql.session.cursors import Cursor, cursor_over, returned, settle, unsettled
+from shardforge.sql.session.cursors import Cursor, cursor_over, end_cursors, returned
 from shardforge.sql.session.ddl_context import SessionDdl
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
 from shardforge.sql.session.introspection import UNIX_EPOCH_TO_2000_US, Introspection
@@ -94,6 +94,8 @@ class Session:
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.told_lost = False
+        self.numbered_us = 0
+        """When the last transaction began that was asked for its number."""
         self.client_node: ClientNode | None = None
         self.draws = Draws()
         self.sequences = SequenceState(self.settings, self.draws, SequenceUse(self))
@@ -399,10 +401,9 @@ class Session:
         self.adopt_transaction_defaults()
         if self.advisory.transactional:
             await self.advisory.rollback_to(0)
+        self.advisory.journal.clear()
         if self.cursors:
-            for cursor in [c for c in self.cursors.values() if not (c.hold and committed)]:
-                await cursor.close()
-                del self.cursors[cursor.name]
+            await end_cursors(self.cursors, committed=committed)
 
     def _unlock(self) -> None:
         """Give back the tables that the transaction has locked, and close its large objects."""
@@ -459,7 +460,7 @@ class Session:
 
     def run_now(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | None:
         """Run a statement that need not wait. None, or an error: nothing was changed, and `run` may be tried."""
-        if self.status == "E" or (self.cursors and unsettled(self.cursors)):
+        if self.status == "E":
             return None
         executable = prepared.executable
         if executable is None:
@@ -503,12 +504,15 @@ class Session:
                 return False
         return self.is_fresh(prepared)
 
-    async def run(self, prepared: Prepared, params: Sequence[Any] = (), *, declined: bool = False) -> Outcome:
-        """Run one statement; `declined`: `run_now` would not. Raises what it raises; the caller then calls `fail`."""
+    async def run(
+        self, prepared: Prepared, params: Sequence[Any] = (), wanted: int = 0, *, declined: bool = False
+    ) -> Outcome:
+        """Run one statement. Raises what it raises; the caller then calls `fail`.
+
+        `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `run_now` would not.
+        """
         if self.status == "E":
             utility.check_failed_block(self, prepared.node)
-        if self.cursors:
-            await settle(self, prepared.kind)
         outcome = None if declined else self.run_now(prepared, params)
         if outcome is not None:
             return outcome
@@ -541,10 +545,9 @@ class Session:
             prepared = await past.begin_statement(transaction, prepared)
             executable = prepared.executable
             assert executable is not None, "checked to be a query"
-            batches = past.stream(executable.stream(self.context(), params))
-            return Outcome("SELECT", prepared.columns, batches=batches)
+            return Outcome("SELECT", prepared.columns, batches=past.stream(executable.stream(self.context(), params)))
         if prepared.kind == "select":
-            return Outcome("SELECT", prepared.columns, batches=executable.stream(context, params))
+            return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted))
         if executable.one_row is not None:
             count = await executable.one_row.change(context, params)
             if count is not None:
@@ -557,7 +560,7 @@ class Session:
         """The statement as the transaction can run it now: its tables locked, and seen as its snapshot sees them."""
         prepared = await locked(self, prepared)
         if self.read_only:
-            read_only.refuse_writes(prepared, "" if self.past is None else self.past.hint)
+            read_only.check_writes(self, prepared)
         if transaction.as_of:
             as_of.check_tables(self, prepared, transaction.as_of)
         elif 0 < transaction.snapshot < self.instance.catalog.changed:

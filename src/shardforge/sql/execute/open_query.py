@@ -1,0 +1,34 @@
+"""A query whose rows are fetched between other statements, which change nothing of what it sees."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+
+from shardforge.sql.execute.context import ExecContext, Row, Running
+from shardforge.sql.execute.operators import Batches
+from shardforge.sql.plan.nodes import Node
+from shardforge.txn.read_views import ReadView
+
+
+async def open_query(context: ExecContext, plan: Node, batches: Batches) -> Batches:
+    """The batches, read as of now. No row is read before the first is asked for. They have to be closed."""
+    opened = _in_view(context, plan, batches)
+    await anext(opened)
+    return opened
+
+
+async def _in_view(context: ExecContext, plan: Node, batches: Batches) -> Batches:
+    transaction = context.transaction
+    assert transaction is not None, "a statement runs in a transaction"
+    await transaction.read_timestamp()
+    with ExitStack() as held:
+        view = held.enter_context(closing(ReadView(transaction, context.coordinator.snapshots)))
+        held.enter_context(Running(context, plan))
+        try:
+            batch: list[Row] | None = []  # the first one only says that the query is open
+            while batch is not None:
+                yield batch
+                with view.entered():
+                    batch = await anext(batches, None)
+        finally:
+            await batches.aclose()
