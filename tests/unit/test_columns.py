@@ -1,7 +1,9 @@
 """Large queries are answered from columns, with the very text and at the very moment that rows would give."""
 
 import asyncio
+import logging
 import random
+import threading
 from dataclasses import replace
 from functools import partial
 
@@ -104,6 +106,8 @@ QUERIES = [
     " GROUP BY 1 ORDER BY 1",
     "SELECT upper(note), string_agg(name, ', ' ORDER BY name DESC) FROM sale, person p WHERE person = p.id"
     " AND town LIKE '% 1 %' AND note ILIKE 'NOTE 1%' GROUP BY 1 ORDER BY 1",
+    "SELECT string_agg(note, NULL ORDER BY id), sum(pieces::float8), avg(pieces::float8) FROM sale",
+    r"SELECT count(*) FROM sale WHERE 'C:\Zip\' || note ~ '^.*\\Zip.*\Z' AND 'भारत' || id::text ~ '^\w+$'",
     "SELECT note IS DISTINCT FROM 'note 1', note NOT IN ('note 2', 'note 3'), pieces <> ALL ('{1,2}')"
     " FROM sale ORDER BY id",
 ]
@@ -129,6 +133,8 @@ async def test_what_duckdb_does_otherwise_is_answered_by_rows(node, session):
     await run(session, "ANALYZE")
     for query, reason in (
         ("SELECT initcap(note), count(*) FROM sale GROUP BY 1", "function initcap"),
+        ("SELECT sum(amount::float8) OVER (ORDER BY id) FROM sale ORDER BY id", "a window that adds floats"),
+        ("SELECT count(to_char(at, '\"x\"')) FROM sale", "function to_char"),
         ("SELECT note FROM sale", "a result without an order"),
         ("SELECT avg(amount) * 2 FROM sale", "a number that is computed from an average"),
         ("SELECT sum(amount) FROM sale WHERE random() < 2", "function random"),
@@ -310,15 +316,60 @@ async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
 
 
 @given_by(on_node)
-async def test_errors_are_those_of_rows(node, session):
+async def test_a_transaction_may_write_what_duckdb_cannot_hold(node, session):
+    assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
+    await run(session, "BEGIN")
+    await run(session, "UPDATE sale SET at = 'infinity' WHERE id = 1")
+    assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
+    await run(session, "COMMIT")
+
+
+@given_by(on_node)
+async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, *, monkeypatch):
+    loop, first = asyncio.get_running_loop(), copies._first
+    arrived, interrupted, ends = asyncio.Event(), threading.Event(), []
+
+    def late(cursor, sql):
+        loop.call_soon_threadsafe(arrived.set)
+        interrupted.wait()
+        try:
+            return first(cursor, "SELECT sum(hash(range)) FROM range(10_000_000_000)")
+        except Exception as error:
+            ends.append(str(error).lower())
+            raise
+
+    monkeypatch.setattr(copies, "_first", late)
+    query = asyncio.ensure_future(run(session, "SELECT sum(amount) FROM sale"))
+    await arrived.wait()
+    query.cancel()
+    for _ in range(20):  # turns of the loop, in which the cancel reaches DuckDB
+        await asyncio.sleep(0)
+    interrupted.set()
+    await asyncio.gather(query, return_exceptions=True)
+    assert ["interrupt" in end for end in ends] == [True]
+
+
+@given_by(on_node)
+async def test_errors_are_those_of_rows(node, session, *, caplog):
+    caplog.set_level(logging.INFO, "shardforge.columns")
+    await run(session, "UPDATE person SET born = '4714-11-30 BC' WHERE id = 300")
     await run(session, f"UPDATE sale SET id = id + 9223372036854770000 WHERE id = {ROWS}")
     for query, sqlstate in (
         ("SELECT sum(id + 9000) FROM sale", "22003"),
+        ("SELECT count(id) FROM sale WHERE id + 9000 > 5", "22003"),
+        ("SELECT sum(pieces * 1e306::float8) FROM sale", "22003"),
+        ("SELECT nth_value(id, 0) OVER (ORDER BY id) FROM sale ORDER BY id", "22016"),
+        ("SELECT count(id) OVER (ORDER BY id ROWS -1 PRECEDING) FROM sale ORDER BY id", "22013"),
+        ("SELECT count(born - 10) FROM person", "22008"),
+        ("SELECT count(born - interval '1 month') FROM person", "22008"),
+        ("SELECT count(date_trunc('year', born::timestamp)) FROM person", "22008"),
         ("SELECT sum(amount) / sum(pieces - pieces) FROM sale", "22012"),
     ):
         with pytest.raises(DatabaseError) as raised:
             await run(session, query)
-        assert raised.value.sqlstate == sqlstate
+        assert raised.value.sqlstate == sqlstate, query
+    assert "answered by rows" in caplog.text
+    assert "92233720368547" not in caplog.text, "the log has no values of rows"
 
 
 @given_by(on_node)

@@ -35,6 +35,7 @@ _IN_ARRAYS: Final = (
 _WITH_A_MODE: Final = (*INTEGERS, oids.NUMERIC, oids.TEXT, oids.VARCHAR, oids.DATE, oids.TIMESTAMP)
 
 MACROS: Final = """
+CREATE MACRO finite(x) AS CASE WHEN isinf(x) THEN error('perhaps an overflow') ELSE x END;
 CREATE MACRO element_below(l, place) AS l[floor(place)::BIGINT + 1];
 CREATE MACRO element_at(l, place) AS CASE WHEN floor(place) = ceil(place) THEN element_below(l, place)
   ELSE element_below(l, place) + (place - floor(place)) * (l[ceil(place)::BIGINT + 1] - element_below(l, place)) END;
@@ -77,10 +78,13 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
         if value.scale_sql:
             raise UnfitError("the least of numbers that differ in scale")
         return Value(over(call.name), value.scale)
+    if call.name in ("sum", "avg") and type_oid == oids.FLOAT8 and not distinct:
+        if window:  # DuckDB adds parts of a frame up, not one row after the other
+            raise UnfitError("a window that adds floats")
+        scalars.computes = True
+        return Value(f"finite({over(call.name)})")
     if call.name == "sum":
         return _sum(value, type_oid, over, distinct=call.distinct, which=which)
-    if call.name == "avg" and type_oid == oids.FLOAT8 and not distinct:
-        return Value(over("avg"))
     if call.name in ("bool_and", "bool_or", "every"):
         return Value(over("bool_or" if call.name == "bool_or" else "bool_and"))
     if type_oid in (*INTEGERS, oids.NUMERIC) and not value.scale_sql:
@@ -98,8 +102,6 @@ def _sum(value: Value, type_oid: int, over: Callable[[str], str], *, distinct: b
         return Value(f"{over('sum')}::BIGINT")
     if type_oid == oids.INT8:
         return Value(f"{over('sum')}::DECIMAL(38,0)", 0)
-    if type_oid == oids.FLOAT8 and not distinct:
-        return Value(over("sum"))
     if type_oid != oids.NUMERIC:
         raise UnfitError("sum")
     if value.scale_sql is None:
@@ -128,7 +130,7 @@ def _ordered(scalars: Scalars, call: tree.AggregateCall, condition: str) -> Valu
         raise UnfitError(f"aggregate {call.name} of numbers that differ in scale")
     order = ", ".join(sort_key(scalars, key) for key in call.order_by)
     if call.name == "string_agg" and type_oid == oids.TEXT:
-        args = ", ".join(scalars.compared(arg).sql for arg in call.args)
+        args = f"{value.sql}, coalesce({scalars.compared(call.args[1]).sql}, '')"
         return Value(f"string_agg({args} ORDER BY {order}){f' FILTER (WHERE {condition})' if condition else ''}")
     if call.name == "array_agg" and type_oid in _IN_ARRAYS and element_of(call.type) == type_oid:
         return Value(

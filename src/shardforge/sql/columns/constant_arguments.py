@@ -70,7 +70,9 @@ def translated(proc: int, known: Known, argument: Translated, *, in_utc: bool, n
     if name in MATCHES:
         return _match(name, known[1], argument(0))
     if name == "timestamp_trunc":
-        return Value(f"date_trunc({quoted(known[0])}, {argument(1).sql})") if known[0] in _TRUNCATED else None
+        if known[0] not in _TRUNCATED:
+            return None
+        return Value(f"in_calendar(date_trunc({quoted(known[0])}, {argument(1).sql}))")
     if name in ("timestamp_date", "moment"):
         return Value(f"{argument(0).sql}::{'DATE' if name == 'timestamp_date' else 'TIMESTAMP'}")
     if name in ("date_pl_interval", "timestamp_pl_interval", "date_mi_interval", "timestamp_mi_interval"):
@@ -99,7 +101,7 @@ def _moved(moment: Value, interval: Interval, sign: int) -> Value:
     sql = f"{moment.sql}::TIMESTAMP"
     for function, count in zip(("to_months", "to_days", "to_microseconds"), interval, strict=True):
         if count:
-            sql = f"({sql} + {function}({sign * count}))"
+            sql = f"in_calendar({sql} + {function}({sign * count}))"
     return Value(sql)
 
 

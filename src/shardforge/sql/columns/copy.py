@@ -13,7 +13,7 @@ import logging
 import shutil
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -28,7 +28,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columns import aggregates, averages, constant_arguments, functions
 from shardforge.sql.columns.layout import number_of
-from shardforge.sql.columns.overlays import NotCopiedError, Overlay, RecentChanges, overlay_of
+from shardforge.sql.columns.overlays import NotCopiedError, Overlay, RecentChanges, logged, overlay_of
 from shardforge.sql.columns.table_copy import TableCopy
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.types import oids
@@ -51,6 +51,8 @@ FOLD_SECONDS = 10.0
 """How often tables that nobody asks for are folded, so that old versions of their rows can go."""
 IDLE_SECONDS = 3600.0
 """A table that nobody has asked for this long leaves the copy."""
+INTERRUPT_SECONDS = 0.01
+"""How often a cancelled query is interrupted, until it has ended."""
 QUERIES_MAX = 4
 """Queries that run at once; others wait."""
 
@@ -160,7 +162,7 @@ class ColumnarCopy:
                     else:
                         await self._build(copy, at)
         except (DatabaseError, NotCopiedError, duckdb.Error) as error:
-            log.info("table %s was not copied to columns: %s", table.name, error)
+            log.info("table %s was not copied to columns: %s", table.name, logged(error))
 
     async def _while_defined(self, copy: TableCopy) -> Timestamp | None:
         """A timestamp for work that holds no lock on the table; None: it is not defined as the copy has it."""
@@ -258,7 +260,10 @@ class ColumnarCopy:
         try:
             return await asyncio.shield(running)
         except asyncio.CancelledError:
-            cursor.interrupt()
+            while not running.done():  # DuckDB forgets an interrupt that comes before a query begins to execute
+                cursor.interrupt()
+                with suppress(asyncio.CancelledError):  # the first one is raised below
+                    await asyncio.wait([running], timeout=INTERRUPT_SECONDS)
             await asyncio.gather(running, return_exceptions=True)
             raise
 
@@ -393,7 +398,7 @@ class ColumnarCopy:
                     try:
                         await self._keep_table(number)
                     except (DatabaseError, NotCopiedError, duckdb.Error) as error:
-                        log.info("table %d left the columnar copy: %s", number, error)
+                        log.info("table %d left the columnar copy: %s", number, logged(error))
                         self._release(number)
 
     async def _keep_table(self, number: int) -> None:

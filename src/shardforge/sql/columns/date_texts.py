@@ -43,8 +43,11 @@ _NAMES: Final = {
 
 def written(moment: str, template: str, *, is_date: bool = False) -> str | None:
     """The moment's text; None for other fields. `is_date`: only for those that a date has."""
+    nodes = parse_template(template)
+    if not any(node.kind is NodeKind.FIELD for node in nodes):  # only a field makes the text of NULL NULL
+        return None
     parts: list[str] = []
-    for node in parse_template(template):
+    for node in nodes:
         if node.kind is not NodeKind.FIELD:
             parts.append(quoted(node.text))
             continue
@@ -52,7 +55,7 @@ def written(moment: str, template: str, *, is_date: bool = False) -> str | None:
         if part is None:
             return None
         parts.append(part.format(moment))
-    return f"({' || '.join(parts)})" if parts else None
+    return f"({' || '.join(parts)})"
 
 
 def _field(node: TemplateNode, *, is_date: bool) -> str | None:

@@ -36,9 +36,9 @@ ADD, SUBTRACT, MULTIPLY, DIVIDE = "numeric_add", "numeric_sub", "numeric_mul", "
 """Functions of numerics that have rules of their own, by PostgreSQL's internal names."""
 
 _TEMPLATES: Final = {
-    "int2um": "(-{0})",
-    "int4um": "(-{0})",
-    "int8um": "(-{0})",
+    "int2um": "checked(-{0})",
+    "int4um": "checked(-{0})",
+    "int8um": "checked(-{0})",
     "int2abs": "abs({0})",
     "int4abs": "abs({0})",
     "int8abs": "abs({0})",
@@ -90,6 +90,10 @@ _TEMPLATES: Final = {
 """By PostgreSQL's internal names."""
 
 MACROS: Final = """
+-- The plus keeps DuckDB from making i > 4 of i + 1 > 5, in which an integer out of range goes unnoticed.
+CREATE MACRO checked(n) AS +(n);
+CREATE MACRO in_calendar(moment) AS
+  CASE WHEN moment < DATE '4714-11-24 (BC)' THEN error('before the first day') ELSE moment END;
 CREATE MACRO plain(t) AS CASE WHEN strlen(t) > length(t) THEN error('letters beyond ASCII') ELSE t END;
 CREATE MACRO float_sum(a, b) AS
   CASE WHEN isinf(a + b) AND NOT isinf(a) AND NOT isinf(b) THEN error('overflow') ELSE a + b END;
@@ -100,7 +104,9 @@ CREATE MACRO float_quotient(a, b) AS
   CASE WHEN b = 0 OR isinf(a / b) AND NOT isinf(a) OR a / b = 0 AND a <> 0 AND NOT isinf(b) THEN error('range')
   ELSE a / b END;
 CREATE MACRO later_date(d, days) AS
-  CASE WHEN abs(days) > 1000000 THEN error('a date out of range') ELSE d + days::INTEGER END;
+  CASE WHEN abs(days) > 1000000 THEN error('a date out of range')
+  WHEN d + days::INTEGER NOT BETWEEN DATE '4714-11-24 (BC)' AND DATE '5874897-12-31' THEN error('a date out of range')
+  ELSE d + days::INTEGER END;
 CREATE MACRO at_least_one(n) AS CASE WHEN n < 1 THEN 1 ELSE n END;
 CREATE MACRO part_of_text(t, start, size) AS
   CASE WHEN size < 0 THEN error('a negative length')
@@ -124,7 +130,7 @@ def templates() -> dict[int, str]:
         if row.oprname in _COMPARISONS and _comparable(row.oprleft, row.oprright):
             found[row.oprcode] = f"({{0}} {row.oprname} {{1}})"
         elif row.oprname in _ARITHMETIC and row.oprleft in INTEGERS and row.oprright in INTEGERS:
-            found[row.oprcode] = f"({{0}} {_ARITHMETIC[row.oprname]} {{1}})"
+            found[row.oprcode] = f"checked({{0}} {_ARITHMETIC[row.oprname]} {{1}})"
     for name in ("text", "bpchar"):  # both are without trailing blanks
         found.update({row.oid: "{0}" for row in pgdata.procs_named(name) if row.proargtypes == (oids.BPCHAR,)})
     return found

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
@@ -33,6 +34,13 @@ class NotCopiedError(Exception):
     def __init__(self, reason: str, kind: str = "") -> None:
         super().__init__(reason)
         self.kind = kind or reason
+
+
+def logged(error: Exception | None) -> str:
+    """An error as the log may show it: DuckDB's messages quote values of rows."""
+    if isinstance(error, DatabaseError):
+        return f"SQLSTATE {error.sqlstate}"
+    return error.kind if isinstance(error, NotCopiedError) else type(error).__name__
 
 
 class RecentChanges:
@@ -86,8 +94,10 @@ async def overlay_of(
 ) -> Overlay | None:
     """What the transaction sees otherwise than a table's copy, which is at `position`; None: nothing.
 
-    Raises NotCopiedError, and OutOfRangeError for a value that the copy cannot hold.
+    Raises NotCopiedError.
     """
+    from shardforge.storage.rowcolumns import OutOfRangeError
+
     snapshot = await transaction.read_timestamp()
     keys = copy.recent.after(snapshot) if position > snapshot else set()
     if transaction.writes.values:
@@ -103,4 +113,7 @@ async def overlay_of(
         if before != after:
             gone += [before] if before is not None else []
             added += [after] if after is not None else []
-    return Overlay(copy, copy.key_block(gone), copy.block(added)) if gone or added else None
+    try:
+        return Overlay(copy, copy.key_block(gone), copy.block(added)) if gone or added else None
+    except OutOfRangeError as error:
+        raise NotCopiedError(f"a value of table {copy.table.name}", "a value that is not in the copy") from error

@@ -12,7 +12,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columns.answers import Row, Writer, columns_of, rows_of
 from shardforge.sql.columns.copy import ColumnarCopy
-from shardforge.sql.columns.overlays import NotCopiedError
+from shardforge.sql.columns.overlays import NotCopiedError, logged
 from shardforge.sql.columns.translate import Answer, translate
 from shardforge.sql.columns.values import UnfitError
 from shardforge.sql.execute.context import BATCH_ROWS, Run
@@ -118,7 +118,7 @@ class ColumnarQueries:
             else:
                 self._telemetry.columnar_queries_total += 1
                 return
-        log.info("a large query was answered by rows: %s", error)
+        log.info("a large query was answered by rows: %s", logged(error))
         self._telemetry.columnar_refused(getattr(error, "kind", "an error in DuckDB"))
         yield None
 

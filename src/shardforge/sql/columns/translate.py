@@ -272,10 +272,17 @@ class _Translator:
         for kind, offset in ((frame.start, frame.start_offset), (frame.end, frame.end_offset)):
             if offset is not None and frame.mode == "range":
                 raise UnfitError("a window over a range of values")
-            amount = "" if offset is None else f"({self.scalars.compared(offset).sql}) "
+            amount = "" if offset is None else f"{self._count(offset, 0)} "
             bounds.append(amount + _BOUNDS[kind])
         excluded = f" EXCLUDE {frame.exclude.upper()}" if frame.exclude else ""
         return f"{frame.mode.upper()} BETWEEN {bounds[0]} AND {bounds[1]}{excluded}"
+
+    def _count(self, expression: tree.Expression, least: int) -> int:
+        """A window's number of rows. For NULL or less than `least`, DuckDB may answer where PostgreSQL refuses."""
+        known = self.scalars.constant(expression)
+        if known is None or known.value is None or known.value < least:
+            raise UnfitError("a window whose number of rows varies, or is out of range")
+        return int(known.value)
 
     def _window_call(self, call: tree.WindowCall, over: str, whole: str) -> Value:
         if call.aggregate is not None:
@@ -288,8 +295,10 @@ class _Translator:
         written = ", ".join(arg.sql for arg in args)
         if call.name in ("row_number", "rank", "dense_rank", "percent_rank", "cume_dist"):
             return Value(f"{call.name}(){whole}")
-        if call.name == "ntile" and scalars.constant(call.args[0]) is not None:
-            return Value(f"({call.name}({written}){whole})::INTEGER")
+        if call.name == "ntile":
+            return Value(f"(ntile({self._count(call.args[0], 1)}){whole})::INTEGER")
+        if call.name == "nth_value":
+            written = f"{args[0].sql}, {self._count(call.args[1], 1)}"
         if call.name in ("lag", "lead", "first_value", "last_value", "nth_value") and len(args) < 3:
             if args[0].compared or args[0].scale_sql:
                 raise UnfitError("a window over numbers that differ in scale")
