@@ -15,9 +15,11 @@ from shardforge.sql.bind.ranges import (
     RangeItem,
     RelationItem,
     SubqueryItem,
+    TableItem,
     VirtualItem,
 )
-from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.row_security import visible_rows
+from shardforge.sql.bind.scope import Node, Scope, Visible
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression, LockRows, Relation
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
@@ -117,6 +119,9 @@ def _lock(
         raise scope.shared.error(f"{word} cannot be applied to the nullable side of an outer join", "0A000", location)
     if item.table is not None:
         scope.shared.env.needs.relation(item.table.id, "w")
+        if isinstance(item, TableItem):  # a row is locked only by those who may update it
+            row = Visible(item.alias, item.columns, item)
+            item.policies = [*visible_rows(scope, item.table, row, "w"), *item.policies]
         locks.add(key_of(scope, item), item.table, strength, policy)
         return
     if isinstance(item, SubqueryItem):

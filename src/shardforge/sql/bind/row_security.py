@@ -95,10 +95,11 @@ def _tests(
     scope: Scope, table: Table, row: Visible, access: Access, command: str, *, existing: bool, who: str = "new"
 ) -> Iterator[RowTest]:
     found = policies_for(table, access, command)
+    by_using = existing or command == "r"  # WITH CHECK of a policy FOR ALL does not say what may be read
     place = f'{" (USING expression)" if existing else ""} for table "{table.name}"'
 
     def condition(policy: Policy) -> Expression:
-        return _bound(scope, table, row, policy.using if existing or policy.check is None else policy.check)
+        return _bound(scope, table, row, policy.using if by_using or policy.check is None else policy.check)
 
     allowed = _any([condition(policy) for policy in found.permissive])
     yield RowTest(f"{who} row violates row-level security policy{place}", allowed)
