@@ -93,7 +93,8 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
                 )
             ddl.notice(f'truncate cascades to table "{visible_name(ddl, other)}"')
             found: dict[int, Table] = {oid: await ddl.lock_exclusively(other)}
-            await _partitions(ddl, found, other)
+            if other.partitioning is not None:  # children do not inherit a foreign key
+                await _partitions(ddl, found, other)
             waiting += [table for oid, table in found.items() if oid not in tables]
             tables |= found
 
