@@ -90,12 +90,12 @@ class PartitionedItem(TableItem):
         same = {column.id: column.id for column in self.table.columns}
         waiting: list[tuple[Table, dict[int, int], tuple[Within, ...]]] = [(self.table, same, ())]
         while waiting:
-            table, attnums, within = waiting.pop(0)
+            table, attnums, within = waiting.pop()  # depth first, as in PostgreSQL: triggers show the order
             if table.partitioning is None:
                 yield table, attnums, within
                 continue
             known = partition_map(self._shared.catalog, table)
-            for partition in partitions_of(self._shared.catalog, table):
+            for partition in reversed(partitions_of(self._shared.catalog, table)):
                 renamed = attnums_in(table, partition)
                 above = [replace_attnums(level, renamed) for level in within]
                 key = tuple(renamed.get(part.column_id, 0) for part in table.partitioning.columns)
