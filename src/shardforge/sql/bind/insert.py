@@ -402,10 +402,7 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
         )
     scope.namespace = [target.shown(scope, open_row(scope, table, target.alias, existing))]
     found: dict[int, Arbiter] = {}
-    if infer is None:
-        for index in table.indexes:
-            _refuse_deferrable(table, index)
-    else:
+    if infer is not None:
         found = _arbiters(scope, target.named, infer, existing, updating=updating)
         target.note(scope, [part.column_id for index, _ in found.values() for part in index.columns], "r")
     arbiters = tuple(index for index, _ in found.values())
@@ -438,7 +435,6 @@ def _arbiters(
             if index.constraint and index.name == name:
                 if index.exclusion and updating:
                     raise QueryError("ON CONFLICT DO UPDATE not supported with exclusion constraints", "42809")
-                _refuse_deferrable(table, index)
                 return {index.id: (index, ())}
         raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
     plain, expressions = _inference_elements(scope, table, infer)
@@ -451,21 +447,10 @@ def _arbiters(
         if index.admits_once and index.state in ("public", "newer") and index.name:
             assumptions = _matches(scope, table, index, plain, expressions, wanted, ids)
             if assumptions is not None:
-                _refuse_deferrable(table, index)
                 found[index.id] = (index, assumptions)
     if not found:
         raise QueryError(NO_ARBITER, "42P10")
     return found
-
-
-def _refuse_deferrable(table: Table, index: Index) -> None:
-    if index.deferrable:
-        raise QueryError(
-            "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
-            "55000",
-            table=table.name,
-            constraint=index.name,
-        )
 
 
 def _inference_elements(scope: Scope, table: Table, infer: Node) -> tuple[set[int], list[Expression]]:

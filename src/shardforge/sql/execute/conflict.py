@@ -39,14 +39,17 @@ class _Arbiters:
         own: dict[int, Index] = {
             index.id: index if partition is None else _part_of(index, named, target) for index in clause.arbiters
         }
-        indexes = list(own.values()) or [index for index in target.table.indexes if index.unique]
+        indexes = list(own.values()) or [one for one in target.table.indexes if one.admits_once or one.exclusion]
+        self._deferrable = next((index for index in indexes if index.deferrable), None)
+        if self._deferrable is not None:  # PostgreSQL fails when it comes to this one, and not before
+            indexes = indexes[: indexes.index(self._deferrable)]
         self._primary = any(index.primary for index in indexes)
         ids = {index.id for index in indexes}
         self._indexes = [index for index in target.writer.indexes if index.index.id in ids]
         self._exclusions = [
             Exclusion(target.change, target.writer, index)
             for index in target.writer.indexes
-            if index.index.exclusion and clause.assignments is None and (not clause.arbiters or index.index.id in ids)
+            if index.index.exclusion and clause.assignments is None and index.index.id in ids
         ]
         self._assumed = {
             own[index].id: [(compile_expression(param, {}), constant.value) for param, constant in assumptions]
@@ -93,6 +96,16 @@ class _Arbiters:
             return False
         finally:
             writes.leave()
+
+    def refuse_deferrable(self) -> None:
+        """A proposed row has met no other so far. Raises: 55000 if a deferrable constraint is left to ask."""
+        if self._deferrable is not None:
+            raise QueryError(
+                "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
+                "55000",
+                table=self._target.table.name,
+                constraint=self._deferrable.name,
+            )
 
     def _own(self, row: Row) -> Row:
         return row if self._partition is None else self._partition.down(row)
@@ -170,6 +183,7 @@ class Conflict:
             if existing is None:
                 if await arbiters.exclude(row, run):
                     continue
+                arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run))
                 inserted.update(own)
                 done.append((row, (*source, 0)))
