@@ -21,7 +21,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
 	$(RUNS)/bin/shardforge start
@@ -112,6 +112,9 @@ spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then t
 
 disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, beside reads and deletes; needs root to mount it; about 6 minutes
 	$(RUNS)/bin/python -m tests.e2e.full_disk_harness
+
+combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
+	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.failover_harness --kills 50

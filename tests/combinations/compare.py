@@ -1,0 +1,213 @@
+"""Run random combinations on ShardForge and on PostgreSQL, and print a script for each that differs.
+
+    python -m tests.combinations.compare --count 20000
+    python -m tests.combinations.compare --first 1234 --count 1
+
+A seed names one combination: a schema, a role, and one to three statements. Twenty seeds in a row share their schema,
+because making it takes longer than all their statements. Each begins with the same rows.
+
+Compared are the rows that a statement returns, its count, its triggers' calls in their order, its SQLSTATE, and the
+rows of all tables afterwards. Which row fails first, and what a trigger sees, may depend on the order in which rows are
+stored. So where the answers differ, PostgreSQL is asked again with its rows in other orders.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import NamedTuple
+
+import psycopg
+from psycopg.pq import DiagnosticField
+
+from bench.servers import beside_postgres, postgres_folder
+from tests.combinations.schemas import ROLES, Dice, Schema
+from tests.combinations.statements import Statements
+
+SEEDS_PER_SCHEMA = 20
+OTHER_ORDERS = 24
+
+
+class Answer(NamedTuple):
+    """What a server says to one statement. Of one that fails only the SQLSTATE counts: its work is undone."""
+
+    status: str
+    rows: tuple[str, ...] = ()
+    calls: tuple[str, ...] = ()
+
+
+class Combination:
+    """What one seed runs. The last of a schema commits each statement; the others are rolled back."""
+
+    def __init__(self, schema: Schema, seed: int) -> None:
+        self.schema = schema
+        self.seed = seed
+        made = Statements(schema, seed)
+        role, statements = made.role(), made.some()
+        if seed % SEEDS_PER_SCHEMA == SEEDS_PER_SCHEMA - 1:
+            self.steps = [f"SET ROLE {role}", *statements, "RESET ROLE", schema.contents()]
+            self.ending = "RESET ROLE"
+        else:
+            deferred = "SET CONSTRAINTS ALL IMMEDIATE; RESET ROLE"
+            self.steps = [f"BEGIN; SET ROLE {role}", *statements, deferred, schema.contents()]
+            self.ending = "ROLLBACK"
+
+
+class Server:
+    """A connection to a server of the comparison, whose schema `combined` it replaces."""
+
+    def __init__(self, dsn: str) -> None:
+        self._connection = psycopg.connect(dsn, autocommit=True, prepare_threshold=None)
+        self._calls: list[str] = []
+        self._connection.add_notice_handler(self._note)
+        self.message = ""
+        """That of the last error."""
+        known = {name for (name,) in self._connection.execute("SELECT rolname FROM pg_roles")}
+        # Without indexes PostgreSQL reads rows in the order in which they were inserted.
+        settings = ["jit = off", "enable_indexscan = off", "enable_bitmapscan = off", "synchronous_commit = off"]
+        settings += ["search_path = combined", "statement_timeout = '60s'"]
+        self.run([*(f"CREATE ROLE {role}" for role in ROLES if role not in known), *(f"SET {s}" for s in settings)])
+
+    def _note(self, notice: psycopg.errors.Diagnostic) -> None:
+        if notice.sqlstate == "00000" and (notice.message_primary or "").split()[1] in ("BEFORE", "AFTER", "INSTEAD"):
+            self._calls.append(notice.message_primary or "")
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def run(self, statements: Sequence[str]) -> None:
+        """Run statements that must not fail."""
+        self._connection.execute("; ".join(statements).encode())
+
+    def create(self, schema: Schema) -> None:
+        self.run(["DROP SCHEMA IF EXISTS combined CASCADE"])
+        self.run(["CREATE SCHEMA combined", "GRANT ALL ON SCHEMA combined TO PUBLIC", *schema.definition()])
+
+    def reload(self, schema: Schema, order: Dice | None) -> None:
+        """Store PostgreSQL's first rows again, without triggers. `order` chooses how they are stored and read."""
+        tables = ", ".join(table.name for table in schema.roots)
+        self.run(["SET LOCAL session_replication_role = replica", f"TRUNCATE {tables}", *schema.inserts(order)])
+        by_keys = order is not None and order.chance(30)  # which also orders the rows that a statement has written
+        self.run([f"SET enable_indexscan = {by_keys}", f"SET enable_seqscan = {not by_keys}"])
+
+    def answers(self, combination: Combination) -> list[Answer]:
+        """The answers to the steps, up to the first that fails."""
+        found = []
+        self.message = ""
+        for step in combination.steps:
+            self._calls.clear()
+            result = self._connection.pgconn.exec_(step.encode())
+            if state := result.error_field(DiagnosticField.SQLSTATE):
+                self.message = (result.error_field(DiagnosticField.MESSAGE_PRIMARY) or b"").decode()
+                found.append(Answer(f"ERROR {state.decode()}"))
+                break
+            values = [[result.get_value(r, c) for c in range(result.nfields)] for r in range(result.ntuples)]
+            rows = sorted(b"|".join(b"NULL" if value is None else value for value in row).decode() for row in values)
+            found.append(Answer((result.command_status or b"").decode(), tuple(rows), tuple(self._calls)))
+        self.run([combination.ending])
+        return found
+
+
+def agrees(ours: Sequence[Answer], theirs: Sequence[Sequence[Answer]]) -> bool:
+    """Whether ours are PostgreSQL's answers for some order of the rows.
+
+    The order of a statement's calls does not count if PostgreSQL itself has made these calls in several orders.
+    """
+
+    def unordered(answers: Sequence[Answer]) -> list[Answer]:
+        return [answer._replace(calls=tuple(sorted(answer.calls))) for answer in answers]
+
+    alike = [answers for answers in theirs if unordered(answers) == unordered(ours)]
+    orders = [{answers[step].calls for answers in alike} for step in range(len(ours))]
+    return all(answer.calls in seen or len(seen) > 1 for answer, seen in zip(ours, orders, strict=True))
+
+
+def script(combination: Combination, answers: dict[str, tuple[list[Answer], str]]) -> str:
+    """A script for psql that shows a difference in an empty database. `answers`: with the last error, by server."""
+    first = zip(*(found for found, _ in answers.values()), strict=False)
+    step = next(number for number, (one, other) in enumerate(first) if one != other)
+    lines = [f"-- Seed {combination.seed}", *(f"CREATE ROLE {role};" for role in ROLES)]
+    lines += [f"{statement};" for statement in (*combination.schema.definition(), *combination.steps[: step + 1])]
+    for name, (found, message) in answers.items():
+        status, rows, calls = found[step]
+        lines.append(f"-- {name}: {status} {message if status.startswith('ERROR') else ' '.join(rows)}")
+        lines += [f"--   {call}" for call in calls]
+    return "\n".join(lines) + "\n"
+
+
+@dataclass
+class Comparison:
+    """Two servers, and what they have answered so far."""
+
+    postgres: Server
+    shardforge: Server
+    counts: Counter[str] = field(default_factory=Counter)
+
+    def differences(self, seeds: Sequence[int]) -> Iterator[str]:
+        """A script for each of the seeds, which ascend, whose answers differ."""
+        for number, own in groupby(seeds, lambda seed: seed // SEEDS_PER_SCHEMA):
+            schema = Schema(number)
+            self.postgres.create(schema)
+            self.shardforge.create(schema)
+            self.counts["schemas"] += 1
+            for seed in own:
+                if found := self._difference(Combination(schema, seed)):
+                    self.counts["differences"] += 1
+                    yield found
+
+    def _difference(self, combination: Combination) -> str | None:
+        theirs, ours = self.postgres.answers(combination), self.shardforge.answers(combination)
+        self.counts["combinations"] += 1
+        self.counts["trigger calls"] += sum(len(answer.calls) for answer in theirs)
+        self.counts[theirs[-1].status if theirs[-1].status.startswith("ERROR") else "without error"] += 1
+        if ours == theirs:
+            return None
+        told = {"PostgreSQL": (theirs, self.postgres.message), "ShardForge": (ours, self.shardforge.message)}
+        if self._agrees_in_another_order(combination, ours, [theirs]):
+            self.counts["equal in another order of rows"] += 1
+            return None
+        return script(combination, told)
+
+    def _agrees_in_another_order(
+        self, combination: Combination, ours: list[Answer], theirs: list[list[Answer]]
+    ) -> bool:
+        order = Dice(combination.seed)
+        while len(theirs) <= OTHER_ORDERS and not agrees(ours, theirs):
+            self.postgres.reload(combination.schema, order)
+            theirs.append(self.postgres.answers(combination))
+        self.postgres.reload(combination.schema, None)
+        return agrees(ours, theirs)
+
+
+def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Sequence[int]) -> Counter[str]:
+    """Print the differences of some seeds. Both servers must be made for this: PostgreSQL's fsync is turned off."""
+    with closing(Server(postgres_dsn)) as postgres, closing(Server(shardforge_dsn)) as shardforge:
+        postgres.run(["ALTER SYSTEM SET fsync = off"])
+        postgres.run(["SELECT pg_reload_conf()"])
+        comparison = Comparison(postgres, shardforge)
+        for found in comparison.differences(seeds):
+            print(found, flush=True)
+        return comparison.counts
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--count", type=int, default=20_000, help="how many seeds")
+    arguments = parser.parse_args()
+    if postgres_folder() is None:
+        parser.error("PostgreSQL's server programs are not installed")
+    with beside_postgres() as (postgres, shardforge):
+        counts = compare(postgres.dsn, shardforge.dsn, range(arguments.first, arguments.first + arguments.count))
+    print(f"-- {counts.pop('combinations')} combinations, {counts['differences']} differences")
+    print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))
+    return 1 if counts["differences"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

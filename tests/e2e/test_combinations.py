@@ -1,0 +1,28 @@
+"""Random combinations of SQL's features give PostgreSQL's answers. `make combination-soak` runs many more."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.servers import beside_postgres, postgres_folder
+from tests.combinations.compare import Answer, agrees, compare
+
+
+@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+def test_random_combinations_answer_as_postgresql_does() -> None:
+    with beside_postgres() as (postgres, shardforge):
+        counts = compare(postgres.dsn, shardforge.dsn, range(200))
+    assert counts["differences"] == 0, "the output has a script for each"
+    assert counts["without error"] > 100
+    assert counts["trigger calls"] > 100
+
+
+def test_the_order_of_calls_counts_unless_postgresql_varies_it() -> None:
+    def calls(order: str) -> list[Answer]:
+        return [Answer("UPDATE 3", calls=tuple(order))]
+
+    assert agrees(calls("abc"), [calls("cba"), calls("abc")])
+    assert agrees(calls("abc"), [calls("cba"), calls("bac")])
+    assert not agrees(calls("abc"), [calls("cba"), calls("cba")])
+    assert not agrees(calls("ab"), [calls("cba"), calls("bac")])
+    assert not agrees([Answer("ERROR 23505")], [[Answer("ERROR 23514")], calls("abc")])
