@@ -3,8 +3,8 @@
     python -m tests.combinations.compare --count 20000
     python -m tests.combinations.compare --first 1234 --count 1
 
-A seed names one combination: a schema, a role, and one to three statements. Twenty seeds in a row share their schema,
-because making it takes longer than all their statements. Each begins with the same rows.
+A seed names one combination: a schema, a role, and one to three statements. Forty seeds in a row share their schema,
+because making it takes as long as ten of them. Each begins with the same rows.
 
 Compared are the rows that a statement returns, its count, its triggers' calls in their order, its SQLSTATE, and the
 rows of all tables afterwards. Which row fails first, and what a trigger sees, may depend on the order in which rows are
@@ -29,7 +29,7 @@ from bench.servers import beside_postgres, postgres_folder
 from tests.combinations.schemas import ROLES, Dice, Schema
 from tests.combinations.statements import Statements
 
-SEEDS_PER_SCHEMA = 20
+SEEDS_PER_SCHEMA = 40
 OTHER_ORDERS = 24
 
 

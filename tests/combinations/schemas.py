@@ -84,10 +84,12 @@ class Schema:
             self._policies()
 
     def inserts(self, order: Dice | None = None) -> list[str]:
-        """The first rows: in the order of their keys, which is ShardForge's, or shuffled by `order`."""
+        """The first rows: in the order of their keys, which is ShardForge's, or as `order` chooses."""
         found = []
         for table in self.relations:
-            rows = table.rows if order is None else order.sample(table.rows, len(table.rows))
+            rows = table.rows
+            if order is not None:
+                rows = rows[::-1] if order.chance(30) else order.sample(rows, len(rows))
             values = ", ".join(str(tuple(row[name] for name in COLUMNS)).replace("None", "NULL") for row in rows)
             if rows:
                 found.append(f"INSERT INTO {table.name} (id, k, r, v) VALUES {values}")

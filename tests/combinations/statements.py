@@ -20,7 +20,7 @@ class Statements:
         """One statement, or a few."""
         dice = self._dice
         kinds = [self._insert, self._upsert, self._update, self._delete, self._merge, self._with, self._other]
-        chosen = dice.choices(kinds, [12, 22, 32, 16, 9, 5, 4], k=dice.choice([1, 1, 1, 2, 2, 3]))
+        chosen = dice.choices(kinds, [12, 22, 32, 16, 9, 5, 4], k=dice.choice([1, 1, 1, 1, 1, 2, 2, 3]))
         return [kind(self._target()) for kind in chosen]
 
     def _target(self) -> Relation:
@@ -56,7 +56,7 @@ class Statements:
     def _where(self) -> str:
         dice = self._dice
         number = dice.choice(STORED)
-        few = [f"t.id IN ({number}, {dice.choice(STORED)})", f"t.{dice.choice(COLUMNS)} = {number}"]
+        few = [f"t.id IN {tuple(sorted(dice.sample(STORED, 2)))}", f"t.{dice.choice(COLUMNS)} = {number}"]
         tests = [f"t.id = {number}"] * 4 + few + [dice.condition("t.")]
         return dice.maybe(92, f" WHERE {dice.choice(tests)}")
 

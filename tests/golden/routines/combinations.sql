@@ -110,3 +110,27 @@ UPDATE region SET id = 4 WHERE id = 2
 DELETE FROM region WHERE id = 2
 ---
 SELECT tableoid::regclass, * FROM shop
+---
+CREATE TABLE listed (k int) PARTITION BY LIST (k)
+---
+CREATE TABLE listed_rest PARTITION OF listed DEFAULT
+---
+CREATE TABLE listed_null PARTITION OF listed FOR VALUES IN (NULL)
+---
+CREATE TABLE listed_middle PARTITION OF listed FOR VALUES IN (3)
+---
+CREATE TABLE listed_outer PARTITION OF listed FOR VALUES IN (5, 1)
+---
+INSERT INTO listed VALUES (9), (NULL), (3), (5)
+---
+CREATE TRIGGER told BEFORE DELETE ON listed FOR EACH ROW EXECUTE FUNCTION tell()
+---
+DELETE FROM listed
+---
+CREATE TABLE twice_wrong (v int UNIQUE DEFERRABLE, r int REFERENCES region)
+---
+INSERT INTO twice_wrong VALUES (1, 3)
+---
+INSERT INTO twice_wrong VALUES (1, 3), (2, 9)
+---
+INSERT INTO twice_wrong VALUES (2, 9), (1, 3)

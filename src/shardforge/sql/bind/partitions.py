@@ -23,7 +23,7 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
-from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.catalog.partitioning import PartitionMap, bound_order
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
@@ -31,6 +31,11 @@ def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
     """The partitions right below a table."""
     found = (catalog.table_by_id(oid) for oid in table.partitions)
     return [partition for partition in found if partition is not None]
+
+
+def partitions_in_order(catalog: CatalogSnapshot, table: Table) -> list[Table]:
+    """The same in the order of their bounds, in which their rows are read. Triggers show it."""
+    return sorted(partitions_of(catalog, table), key=lambda part: () if part.bound is None else bound_order(part.bound))
 
 
 def with_partitions(catalog: CatalogSnapshot, table: Table) -> Iterator[Table]:
@@ -90,12 +95,12 @@ class PartitionedItem(TableItem):
         same = {column.id: column.id for column in self.table.columns}
         waiting: list[tuple[Table, dict[int, int], tuple[Within, ...]]] = [(self.table, same, ())]
         while waiting:
-            table, attnums, within = waiting.pop()  # depth first, as in PostgreSQL: triggers show the order
+            table, attnums, within = waiting.pop()  # depth first
             if table.partitioning is None:
                 yield table, attnums, within
                 continue
             known = partition_map(self._shared.catalog, table)
-            for partition in reversed(partitions_of(self._shared.catalog, table)):
+            for partition in reversed(partitions_in_order(self._shared.catalog, table)):
                 renamed = attnums_in(table, partition)
                 above = [replace_attnums(level, renamed) for level in within]
                 key = tuple(renamed.get(part.column_id, 0) for part in table.partitioning.columns)

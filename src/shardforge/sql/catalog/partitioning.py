@@ -60,6 +60,11 @@ class PartitionBound(msgspec.Struct, frozen=True):
     remainder: int = 0
 
 
+def bound_order(bound: PartitionBound) -> tuple[bool, bytes, int, int]:
+    """What sorts the partitions of a table as PostgreSQL reads them: by their least values, DEFAULT last."""
+    return bound.default, min(bound.keys, default=bound.lower), bound.modulus, bound.remainder
+
+
 class PartitionMap:
     """Which partition of one table holds a row, by the values of the partition key."""
 

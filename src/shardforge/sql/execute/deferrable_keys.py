@@ -48,10 +48,10 @@ class DeferrableKeys:
         ]
         self.any = bool(self._keys)
 
-    def changed(self, changes: Sequence[Changed], run: Run) -> None:
-        """Rows that came, went or changed."""
+    def changed(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
+        """Rows that came, went or changed. `alone`: see `DueChecks.add`."""
         for key in self._keys:
-            key.expect(changes, run)
+            key.expect(changes, run, alone=alone)
 
 
 class Rule(Protocol):
@@ -75,12 +75,12 @@ class _Constraint:
         timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
         self._due = DueChecks(change.table.id, timing, rule.check)
 
-    def expect(self, changes: Sequence[Changed], run: Run) -> None:
+    def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
         due = table_for(len(changes))
         for change in each(changes):
             due.update(self._rule.due(change, run))
-        self._due.add(due, run)
+        self._due.add(due, run, alone=alone)
 
 
 class _Key:

@@ -8,7 +8,7 @@ own: the row's protects them. Nor does a row whose key is a number that was draw
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge.chunks import Pile
 from shardforge.hashtables import distinct, key_set, table_for
@@ -26,6 +26,9 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.key_actions import Incoming
+
+ORDERED_ROWS_MAX: Final = 32
+"""Up to so many rows, foreign and deferrable keys are checked row by row, so that the first faulty row is reported."""
 
 
 class Changed(NamedTuple):
@@ -282,7 +285,7 @@ class Target:
         await self.taken([change.key], run)  # an update holds a weaker lock
         await self._remove([change], run)
         own = [incoming for incoming in self.keys.incoming if incoming.declared_on == self.table.id]
-        await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None))
+        await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None), alone=False)
 
     async def _remove(self, changes: Sequence[Changed], run: Run) -> None:
         writer = self.writer
@@ -340,15 +343,16 @@ class Target:
         """Queue that work for rows that were written: row by row where triggers see the order, else for all at once."""
         triggers = self._after_triggers(operation, affected)
         incoming = [] if operation == INSERT else self.keys.affected(None if affected is None else affected.changed)
-        if len(changes) == 1 or not (triggers or any(one.child.fires for one in incoming)):
-            await self._queue(operation, changes, run, incoming, triggers)
+        rivals = self.deferrable.any and self.keys.any and len(changes) <= ORDERED_ROWS_MAX
+        if len(changes) == 1 or not (triggers or rivals or any(one.child.fires for one in incoming)):
+            await self._queue(operation, changes, run, incoming, triggers, alone=bool(triggers))
             return
         apart = [one for one in incoming if one.follows_each(changes)]
         for one in incoming:
             if one not in apart:
                 one.lose(changes, run)
         for change in each(changes):
-            await self._queue(operation, [change], run, apart, triggers)
+            await self._queue(operation, [change], run, apart, triggers, alone=bool(triggers) or rivals)
 
     def _after_triggers(self, operation: str, affected: Affected | None) -> list[Trigger]:
         columns = None if affected is None else affected.named
@@ -361,16 +365,18 @@ class Target:
         run: Run,
         incoming: Sequence[Incoming],
         triggers: Sequence[Trigger],
+        *,
+        alone: bool,
     ) -> None:
-        """Queue the work of some rows. Where `triggers` fire, it is one row."""
+        """Queue the work of some rows. Where `triggers` fire, it is one row. `alone`: see `DueChecks.add`."""
         if triggers:
             await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
         for one in incoming:
             one.lose(changes, run)
         if operation != DELETE:
-            self.keys.expect(changes, run, alone=bool(triggers))
+            self.keys.expect(changes, run, alone=alone)
         if self.deferrable.any:
-            self.deferrable.changed(changes, run)
+            self.deferrable.changed(changes, run, alone=alone)
         if triggers:
             await self._queue_triggers([t for t in triggers if t.name >= FOREIGN_KEY_NAME], operation, changes, run)
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace as replace_struct
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.domains import storable
 from shardforge.sql.bind.families import is_whole, members
-from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions_of
+from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions_in_order, partitions_of
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
@@ -168,7 +168,7 @@ class ChangePlanner:
             return self._family(table)
         if table.partitioning is None:
             return None
-        parts = partitions_of(self._catalog, table)
+        parts = partitions_in_order(self._catalog, table)
         changes: dict[int, TableChange] = {part.id: self._of_table(part) for part in parts}
         attnums: dict[int, dict[int, int]] = {part.id: attnums_in(table, part) for part in parts}
         return Partitions(self._map(table), self._key(table), changes, attnums)
