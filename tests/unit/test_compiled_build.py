@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import enum
+import gc
 import importlib.util
 import inspect
 import os
@@ -24,6 +25,7 @@ import pytest
 import shardforge
 from shardforge import copies
 from shardforge.adapters.clock import SystemClock
+from shardforge.storage.rowcodec import RowCodec
 from shardforge.telemetry import COMPILED
 from tests.inprocess import run, running_node, session_of
 
@@ -171,6 +173,16 @@ def test_what_was_compiled_runs() -> None:
         origin = importlib.import_module(module).__file__
         assert origin is not None
         assert not origin.endswith(".py"), module
+
+
+@pytest.mark.parametrize("layouts", [1, 2])
+def test_the_codec_of_a_plan_is_no_cycle(layouts: int) -> None:
+    """A compiled function within a function is one. A cached plan is old, and old cycles are seldom freed."""
+    gc.collect()
+    codec = RowCodec([[(1, 23), (2, 25)]] * layouts)
+    assert codec.decoder([1])(codec.encode((7, "seven"))) == ("seven",)
+    del codec
+    assert gc.collect() == 0
 
 
 LONG_TEXTS = {

@@ -10,6 +10,7 @@ the time when the column was added), and those that the newest layout lacks are 
 An end is an offset in the row. A null's fixed place holds zeros and its variable part is empty.
 Invariant: decode(encode(row)) equals the row, numeric scale and array bounds included.
 Cost: four columns encode in 0.9 us and decode in 1 us; one fixed column is read in 0.3 us.
+Encoders and decoders are methods, not closures. Compiled closures are cycles, and would outlive their plans.
 """
 
 from __future__ import annotations
@@ -81,55 +82,54 @@ def _layout(number: int, columns: Columns) -> _Layout:
 # ---- encoding ------------------------------------------------------------------------------------
 
 
-def _encoder(layout: _Layout) -> Encoder:
-    pack, number = layout.header.pack, layout.number
-    header_size, bitmap_size = layout.header.size, layout.bitmap_size
-    no_nulls = bytes(bitmap_size)
-    count = len(layout.columns)
-    fixed_of = _picker(list(layout.fixed))
-    places_of = [(place, width.to_packed, filler(width)) for place, width in enumerate(layout.fixed.values())]
-    conversions = [(place, convert) for place, convert, _ in places_of if convert is not None]
-    variables = [(position, codec.encode) for position, codec in layout.variable.items()]
+class _Encoding:
+    """Encodes rows of one layout."""
 
-    def encode_nulls(values: Sequence[Any]) -> bytes:
-        places = list(fixed_of(values))
-        for place, to_packed, null in places_of:
+    def __init__(self, layout: _Layout) -> None:
+        self._pack: Callable[..., bytes] = layout.header.pack
+        self._number = layout.number
+        self._header_size = layout.header.size
+        self._no_nulls = bytes(layout.bitmap_size)
+        self._count = len(layout.columns)
+        self._fixed_of = _picker(list(layout.fixed))
+        self._places = [(place, width.to_packed, filler(width)) for place, width in enumerate(layout.fixed.values())]
+        self._conversions = [(place, convert) for place, convert, _ in self._places if convert is not None]
+        self._variables = [(position, codec.encode) for position, codec in layout.variable.items()]
+
+    def encode(self, values: Sequence[Any]) -> bytes:
+        assert len(values) == self._count, "a row has a value for each column"
+        if None in values:
+            return self._with_nulls(values)
+        places = [*self._fixed_of(values)]
+        for place, to_packed in self._conversions:
+            places[place] = to_packed(places[place])
+        parts = []
+        end = self._header_size
+        for position, encode_value in self._variables:
+            part = encode_value(values[position])
+            parts.append(part)
+            end += len(part)
+            places.append(end)
+        header = self._pack(self._number, self._no_nulls, *places)
+        return copies.joined([header, *parts]) if end > copies.PIECE else header + b"".join(parts)
+
+    def _with_nulls(self, values: Sequence[Any]) -> bytes:
+        places = list(self._fixed_of(values))
+        for place, to_packed, null in self._places:
             if places[place] is None:
                 places[place] = null
             elif to_packed is not None:
                 places[place] = to_packed(places[place])
         parts = []
-        end = header_size
-        for position, encode_value in variables:
+        end = self._header_size
+        for position, encode_value in self._variables:
             value = values[position]
             part = b"" if value is None else encode_value(value)
             parts.append(part)
             end += len(part)
             places.append(end)
-        bitmap = null_bitmap(values).to_bytes(bitmap_size, "little")
-        if end > copies.PIECE:
-            return copies.joined([pack(number, bitmap, *places), *parts])
-        return pack(number, bitmap, *places) + b"".join(parts)
-
-    def encode(values: Sequence[Any]) -> bytes:
-        assert len(values) == count, "a row has a value for each column"
-        if None in values:
-            return encode_nulls(values)
-        places = [*fixed_of(values)]
-        for place, to_packed in conversions:
-            places[place] = to_packed(places[place])
-        parts = []
-        end = header_size
-        for position, encode_value in variables:
-            part = encode_value(values[position])
-            parts.append(part)
-            end += len(part)
-            places.append(end)
-        if end > copies.PIECE:
-            return copies.joined([pack(number, no_nulls, *places), *parts])
-        return pack(number, no_nulls, *places) + b"".join(parts)
-
-    return encode
+        header = self._pack(self._number, null_bitmap(values).to_bytes(len(self._no_nulls), "little"), *places)
+        return copies.joined([header, *parts]) if end > copies.PIECE else header + b"".join(parts)
 
 
 # ---- decoding ------------------------------------------------------------------------------------
@@ -185,57 +185,82 @@ def _reading(layout: _Layout, wanted: set[int]) -> _Reading:
     return _Reading(struct.Struct("".join(codes)), conversions, variables, slots, size)
 
 
-def _decoder(layout: _Layout, picks: Sequence[int | None], constants: Sequence[Any]) -> Decoder:
-    """A decoder of `layout`'s rows to `picks`, positions in the layout; None takes the constant."""
-    number, first_byte = layout.number, layout.header.size
-    no_nulls = bytes(layout.bitmap_size)
-    header, conversions, variables, slots, size = _reading(layout, {pick for pick in picks if pick is not None})
-    unpack = header.unpack_from
-    extras = [constant for pick, constant in zip(picks, constants, strict=True) if pick is None]
-    extra_slots = iter(range(size, size + len(extras)))
-    ordered = _picker([next(extra_slots) if pick is None else slots[pick] for pick in picks])
-    variable_positions = [position for position in slots if position in layout.variable]
-    fixed_slots = [(position, slot) for position, slot in slots.items() if position in layout.fixed]
+class _Decoding:
+    """Decodes rows of one layout to the columns with the ids `wanted`. One that the layout lacks is its constant."""
 
-    def decode_nulls(data: bytes, values: list[Any]) -> Row:
+    def __init__(self, layout: _Layout, wanted: Sequence[int], constants: Sequence[Any]) -> None:
+        position_of = {column: position for position, (column, _) in enumerate(layout.columns)}
+        picks = [position_of.get(column) for column in wanted]
+        header, conversions, variables, slots, size = _reading(layout, {pick for pick in picks if pick is not None})
+        self._number = layout.number
+        self._first_byte = layout.header.size
+        self._no_nulls = bytes(layout.bitmap_size)
+        self._unpack: Callable[[bytes], Row] = header.unpack_from
+        self._conversions = conversions
+        self._variables = variables
+        self._extras = [constant for pick, constant in zip(picks, constants, strict=True) if pick is None]
+        self._fixed_only = not (conversions or variables or self._extras)
+        extra_slots = iter(range(size, size + len(self._extras)))
+        self._ordered = _picker([next(extra_slots) if pick is None else slots[pick] for pick in picks])
+        self._variable_positions = [position for position in slots if position in layout.variable]
+        self._fixed_slots = [(position, slot) for position, slot in slots.items() if position in layout.fixed]
+
+    def decode(self, data: bytes) -> Row:
+        try:
+            unpacked = self._unpack(data)
+            if unpacked[0] != self._number:
+                raise _unknown_layout(unpacked[0])
+            if unpacked[1] != self._no_nulls:
+                return self._with_nulls(data, [*unpacked])
+            if self._fixed_only:
+                return self._ordered(unpacked)
+            values = [*unpacked]
+            for slot, from_packed in self._conversions:
+                values[slot] = from_packed(values[slot])
+            for start, end, decode_value in self._variables:
+                at = values[start] if start >= 0 else self._first_byte
+                values.append(decode_value(copies.part(data, at, values[end])))
+            values += self._extras
+            return self._ordered(values)
+        except (struct.error, ValueError, ArithmeticError) as error:
+            raise StorageError(f"row cannot be read: {error}", "XX001") from error
+
+    def _with_nulls(self, data: bytes, values: list[Any]) -> Row:
         nulls = int.from_bytes(values[1], "little")
-        for slot, from_packed in conversions:
+        for slot, from_packed in self._conversions:
             values[slot] = from_packed(values[slot])
-        for position, (start, end, decode_value) in zip(variable_positions, variables, strict=True):
+        for position, (start, end, decode_value) in zip(self._variable_positions, self._variables, strict=True):
             if nulls >> position & 1:
                 values.append(None)
             else:
-                at = values[start] if start >= 0 else first_byte
+                at = values[start] if start >= 0 else self._first_byte
                 values.append(decode_value(copies.part(data, at, values[end])))
-        values += extras
-        for position, slot in fixed_slots:
+        values += self._extras
+        for position, slot in self._fixed_slots:
             if nulls >> position & 1:
                 values[slot] = None
-        return ordered(values)
+        return self._ordered(values)
 
-    def decode_fixed(data: bytes) -> Row:
-        values = unpack(data)
-        if values[0] != number:
-            raise _unknown_layout(values[0])
-        if values[1] != no_nulls:
-            return decode_nulls(data, [*values])
-        return ordered(values)
 
-    def decode(data: bytes) -> Row:
-        values = [*unpack(data)]
-        if values[0] != number:
-            raise _unknown_layout(values[0])
-        if values[1] != no_nulls:
-            return decode_nulls(data, values)
-        for slot, from_packed in conversions:
-            values[slot] = from_packed(values[slot])
-        for start, end, decode_value in variables:
-            at = values[start] if start >= 0 else first_byte
-            values.append(decode_value(copies.part(data, at, values[end])))
-        values += extras
-        return ordered(values)
+class _Decodings:
+    """The same for rows of several layouts. A layout's decoding is made for its first row."""
 
-    return decode if conversions or variables or extras else decode_fixed
+    def __init__(self, layouts: list[_Layout], wanted: Sequence[int], constants: Sequence[Any]) -> None:
+        self._layouts = layouts
+        self._wanted = wanted
+        self._constants = constants
+        self._made: dict[int, _Decoding] = {}
+
+    def decode(self, data: bytes) -> Row:
+        if len(data) < _LAYOUT.size:
+            raise StorageError("row cannot be read: it names no layout", "XX001")
+        number: int = _LAYOUT.unpack_from(data)[0]
+        decoding = self._made.get(number)
+        if decoding is None:
+            if number >= len(self._layouts):
+                raise _unknown_layout(number)
+            decoding = self._made[number] = _Decoding(self._layouts[number], self._wanted, self._constants)
+        return decoding.decode(data)
 
 
 # ---- the codec of a table ------------------------------------------------------------------------
@@ -260,7 +285,7 @@ class RowCodec:
         self._layouts = [_layout(number, columns) for number, columns in enumerate(layouts)]
         absent = missing or {}
         self._constants = [absent.get(column_id) for column_id, _ in layouts[-1]]
-        self.encode = _encoder(self._layouts[-1])
+        self.encode = _Encoding(self._layouts[-1]).encode
         self.decode = self.decoder(range(len(layouts[-1])))
 
     def decoder(self, positions: Sequence[int]) -> Decoder:
@@ -271,32 +296,9 @@ class RowCodec:
         # By number alone: a change from varchar to text, say, leaves older layouts as they are.
         wanted = [self._layouts[-1].columns[position][0] for position in positions]
         constants = [self._constants[position] for position in positions]
-
-        def compiled(layout: _Layout) -> Decoder:
-            position_of = {column: position for position, (column, _) in enumerate(layout.columns)}
-            return _decoder(layout, [position_of.get(column) for column in wanted], constants)
-
-        newest = self._layouts[-1].number
-        decoders = {newest: compiled(self._layouts[-1])}
-
-        def decode_any(data: bytes) -> Row:
-            number: int = _LAYOUT.unpack_from(data)[0]
-            decoder = decoders.get(number)
-            if decoder is None:
-                if number > newest:
-                    raise _unknown_layout(number)
-                decoder = decoders[number] = compiled(self._layouts[number])
-            return decoder(data)
-
-        decode_row = decode_any if newest else decoders[newest]
-
-        def decode(data: bytes) -> Row:
-            try:
-                return decode_row(data)
-            except (struct.error, ValueError, ArithmeticError) as error:
-                raise StorageError(f"row cannot be read: {error}", "XX001") from error
-
-        return decode
+        if len(self._layouts) == 1:
+            return _Decoding(self._layouts[0], wanted, constants).decode
+        return _Decodings(self._layouts, wanted, constants).decode
 
 
 def _unknown_layout(number: int) -> StorageError:
