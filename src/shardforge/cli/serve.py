@@ -14,7 +14,7 @@ import uvloop
 
 from shardforge import turns
 from shardforge.adapters.alarm import Alarm
-from shardforge.adapters.collector import keep_young_objects_few, relax_collector
+from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 from shardforge.adapters.stack import allow_deep_statements
@@ -59,6 +59,7 @@ async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callab
     await node.start()
     relax_collector()
     keep_young_objects_few()
+    OldGarbage().watch()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     stopped = asyncio.create_task(stopping.wait(), name="signals")

@@ -112,6 +112,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
         return signal
     finally:
         frame.parts -= 1
+    error.__traceback__ = None  # it holds this call, which holds the error: a cycle with all that the block used
     frame.values[statement.state_slot] = error.sqlstate
     frame.values[statement.state_slot + 1] = error.message
     frame.errors.append((error, f"{error.context}\n{host.routines.call_stack()}".strip()))
