@@ -113,3 +113,13 @@ async def test_roles_of_an_earlier_release_keep_their_rights(
                 await run(session_of(node), "alter role reader nosuperuser")
             assert (await failure(reader, "create table u (a int)")).sqlstate == "42501"
         assert ("privileges are checked now" in capsys.readouterr().err) is (start == 0)
+
+
+async def test_rights_on_what_is_built_in_are_refused_by_name() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        for target in ("pg_authid", "FUNCTION pg_sleep(float8)", "FUNCTION pg_catalog.lower"):
+            error = await failure(session, f"REVOKE ALL ON {target} FROM PUBLIC")
+            assert (error.sqlstate, error.message.split(" on ")[0]) == ("0A000", "GRANT or REVOKE")
+        for absent in ("pg_sleep(text)", "public.lower(text)"):
+            assert (await failure(session, f"GRANT ALL ON FUNCTION {absent} TO PUBLIC")).sqlstate == "42883"

@@ -28,8 +28,8 @@ from shardforge.sql.catalog.privileges import (
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.access_lists import Change, changed
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, sql_words, strings, system_catalog
-from shardforge.sql.ddl.routines import find_routine
+from shardforge.sql.ddl.names import find, missing, sql_words, strings
+from shardforge.sql.ddl.routines import altered_routine
 from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.ddl.user_types import own_type_named, type_oid
 from shardforge.sql.functions.privileges import PRIVILEGES
@@ -129,9 +129,7 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
                 raise QueryError(f'database "{item["String"]["sval"]}" does not exist', "3D000")
             yield database
         elif "ObjectWithArgs" in item:
-            routine = find_routine(ddl, item["ObjectWithArgs"], kind)
-            assert routine is not None, "a missing one is an error"
-            yield routine
+            yield altered_routine(ddl, item["ObjectWithArgs"], kind, "GRANT or REVOKE on")
         else:
             yield _type(ddl, strings(item["List"]["items"]), kind)
 
@@ -156,7 +154,7 @@ def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
         return found
     if hasattr(found, "table"):
         raise QueryError(f'"{found.name}" is an index', "42809")
-    raise system_catalog(found)
+    raise unsupported(f'GRANT or REVOKE on the system catalog "{found.name}"')
 
 
 def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:

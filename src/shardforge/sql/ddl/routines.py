@@ -11,6 +11,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
 from shardforge.sql.bind import resolve_type_name
 from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -379,11 +380,26 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
     return found[0]
 
 
-def altered_routine(ddl: Ddl, target: Node, kind: str) -> Routine:
-    """The routine that an ALTER or COMMENT names."""
-    found = find_routine(ddl, target, kind)
+def altered_routine(ddl: Ddl, target: Node, kind: str, statement: str = "ALTER or COMMENT of") -> Routine:
+    """The routine that an ALTER, COMMENT or GRANT names. Raises: 0A000 for one that nobody has made."""
+    try:
+        found = find_routine(ddl, target, kind)
+    except QueryError as error:
+        if error.sqlstate == "42883" and _is_shipped(ddl, target):
+            name = strings(target["objname"])[-1]
+            raise unsupported(f"{statement} the built-in function {name}") from None
+        raise
     assert found is not None, "a missing one is an error"
     return found
+
+
+def _is_shipped(ddl: Ddl, target: Node) -> bool:
+    """Whether an ObjectWithArgs names a function of PostgreSQL or of an extension."""
+    schema, name = split_name(ddl, strings(target["objname"]))
+    sources = ddl.catalog.sources(ddl.search_path if schema is None else (schema,))
+    rows = pgdata.procs_named(name, sources | pgdata.CORE if schema in (None, "pg_catalog") else sources)
+    types = tuple(type_of(ddl, item["TypeName"]) for item in target.get("objargs", []))
+    return any(target.get("args_unspecified") or row.proargtypes == types for row in rows)
 
 
 # ---- ALTER ---------------------------------------------------------------------------------------
