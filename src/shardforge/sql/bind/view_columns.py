@@ -175,6 +175,28 @@ def source_names(select: Node, columns: list[str]) -> tuple[str, list[str]]:
     return alias.get("aliasname", source["relname"]), [*given, *columns[len(given) :]]
 
 
+def columns_read(view: View, below: Table | View) -> list[Column]:
+    """The columns of the relation below a view that its query names."""
+    if isinstance(below, Table):
+        return [column for column in below.columns if (below.id, column.id) in view.depends_on_columns]
+    select, columns = select_of(view), shown_columns(below)
+    alias, names = source_names(select, [column.name for column in columns])
+    named: set[str] = set()
+    waiting: list[object] = [select]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, dict):
+            fields = [one.get("String", {}).get("sval", "*") for one in node.get("ColumnRef", {}).get("fields", [])]
+            if fields == [alias] or fields[-2:] == [alias, "*"]:
+                return list(columns)
+            if fields[-2:-1] in ([], [alias]):
+                named.update(fields[-1:])
+            waiting += node.values()
+        elif isinstance(node, list):
+            waiting += node
+    return [column for name, column in zip(names, columns, strict=True) if name in named]
+
+
 def plain_name(node: Node) -> str | None:
     """The column that an entry of the view's select list is, if it is nothing else."""
     fields = node["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [])

@@ -19,6 +19,7 @@ from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.scope import NO_RIGHT, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tree import Expression, RowTest
 from shardforge.sql.bind.view_columns import (
+    columns_read,
     names_below,
     plain_name,
     select_of,
@@ -68,12 +69,12 @@ class ChangeTarget:
         needs = scope.shared.env.needs
         if not self.views or not needs.reads(self.views[-1].id):
             return
-        for view, below in zip(self.views, (self.table.id, *(view.id for view in self.views)), strict=False):
+        levels: list[Table | View] = [self.triggered or self.table, *self.views]
+        for view, below in zip(self.views, levels, strict=False):
             with needs.in_view(view):
-                needs.relation(below, "r")
-                for oid, attnum in view.depends_on_columns:
-                    if oid == below:
-                        needs.column(oid, attnum)
+                needs.relation(below.id, "r")
+                for column in columns_read(view, below):
+                    needs.column(below.id, column.id)
 
     def check_written(self, names: Iterable[str], verb: str) -> None:
         """Raise unless the views let a statement write these of its columns: 0A000, 42601."""
