@@ -29,10 +29,13 @@ from shardforge.sql.parse import deparse_expression, deparse_statement, parse_ex
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.rules import (
     ROWS,
+    WHOLE,
+    all_of,
     joined,
     of_rows,
     reference,
     replaced,
+    row_type_name,
     select,
     subquery,
     target,
@@ -79,8 +82,8 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
         raise QueryError(f'rule "{name}" for relation "{relation.name}" already exists', "42710")
     condition, actions = node.get("whereClause"), node.get("actions", [])
     _check(relation, actions, conditional=condition is not None, instead=instead)
-    parts = [] if condition is None else [_learned(ddl, relation, event, _with_sides(ddl, relation, event, condition))]
-    learned = [*parts, *(_learned(ddl, relation, event, action) for action in actions)]
+    parts = [] if condition is None else [_as_written(ddl, relation, event, condition, is_condition=True)]
+    learned = [*parts, *(_as_written(ddl, relation, event, action, is_condition=False) for action in actions)]
     texts = [part.text(ddl) for part in learned]
     rule = Rule(
         await ddl.new_oid() if old is None else old.oid,
@@ -149,7 +152,7 @@ class _Learned(NamedTuple):
         for node, named in self.uses.relations.values():
             known[node.get("alias", {}).get("aliasname", node["relname"])] = named
         written = NameResolver.plain(self.uses, self.tree)
-        for first, name in _references(written):
+        for first, name in _references(written, of_whole_rows=False):
             used: Any = known.get(first)
             name = name.split(".", 1)[1] if first == ROWS else name
             for column in shown_columns(used) if isinstance(used, Table | View) else ():
@@ -217,17 +220,17 @@ def _renamed(node: Any, relation: str, names: dict[str, str]) -> Any:
     return {key: _renamed(value, relation, names) for key, value in node.items()}
 
 
-def _references(node: Any) -> Iterator[tuple[str, str]]:
+def _references(node: Any, *, of_whole_rows: bool) -> Iterator[tuple[str, str]]:
     """The qualified columns in a tree."""
     if isinstance(node, list):
         for item in node:
-            yield from _references(item)
-    elif isinstance(node, dict):
+            yield from _references(item, of_whole_rows=of_whole_rows)
+    elif isinstance(node, dict) and (of_whole_rows or WHOLE not in node):
         fields = node.get("ColumnRef", {}).get("fields", [])
         if len(fields) == 2 and all("String" in field for field in fields):
             yield fields[0]["String"]["sval"], fields[1]["String"]["sval"]
         for value in node.values():
-            yield from _references(value)
+            yield from _references(value, of_whole_rows=of_whole_rows)
 
 
 def _environment(ddl: Ddl, uses: NameUses) -> BindEnvironment:
@@ -265,10 +268,35 @@ def _with_sides(ddl: Ddl, relation: Relation, event: str, condition: Node) -> No
     return visit(condition)  # type: ignore[no-any-return]
 
 
+def _as_written(ddl: Ddl, relation: Relation, event: str, node: Node, *, is_condition: bool) -> _Learned:
+    """Bind a part of a new rule. A bare `old` or `new` is the whole row, unless a column has that name."""
+    while True:
+        try:
+            tree = _with_sides(ddl, relation, event, node) if is_condition else node
+            return _learned(ddl, relation, event, tree)
+        except QueryError as error:
+            side = next((one for one in _SIDES[UPDATE] if error.message == f'column "{one}" does not exist'), None)
+            whole = node if side is None else _as_rows(node, side, relation)
+            if whole == node:
+                raise
+            node = whole
+
+
+def _as_rows(node: Any, side: str, relation: Relation) -> Any:
+    """The tree with `old.*` for `old`, under a cast so that no list expands it."""
+    if isinstance(node, list):
+        return [_as_rows(item, side, relation) for item in node]
+    if not isinstance(node, dict):
+        return node
+    if node.get("ColumnRef", {}).get("fields") == [{"String": {"sval": side}}]:
+        return {"TypeCast": {"arg": all_of(side), "typeName": row_type_name(relation)}}
+    return {key: _as_rows(value, side, relation) for key, value in node.items()}
+
+
 def _learned(ddl: Ddl, relation: Relation, event: str, node: Node) -> _Learned:
     """Bind a condition or an action. Raises what is wrong with it."""
     tree = replaced(node, relation, of_rows, _SIDES[event])
-    named = {name for first, name in _references(tree) if first == ROWS}
+    named = {name for first, name in _references(tree, of_whole_rows=True) if first == ROWS}
     columns = [
         target(typed(ddl.catalog, _NULL, column), name)
         for side in _SIDES[event]
@@ -299,9 +327,9 @@ def _others_used(ddl: Ddl, statement: Node, uses: NameUses, bound: BoundStatemen
 
 
 def _unmarked(node: Any) -> Any:
-    """The tree without the mark that `joined` leaves for the binder, which SQL has no word for."""
+    """The tree without the marks that `joined` and `replaced` leave, which SQL has no words for."""
     if isinstance(node, dict):
-        return {key: _unmarked(value) for key, value in node.items() if key != "qualified"}
+        return {key: _unmarked(value) for key, value in node.items() if key not in ("qualified", WHOLE)}
     return [_unmarked(item) for item in node] if isinstance(node, list) else node
 
 

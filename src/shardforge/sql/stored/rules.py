@@ -34,10 +34,13 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.parse import parse_expression, parse_type_name
 from shardforge.sql.stored.ruleutils import format_type
+from shardforge.sql.types.registry import STORED_COMPOSITE
 
 Node = dict[str, Any]
 ROWS: Final = "*RULE*"
 """What the subquery with the statement's rows is called."""
+WHOLE: Final = "whole"
+"""Marks the row that is made of all columns of `old` or `new`, so that a stored rule has those of later too."""
 _ACTION: Final = "*ACTION*"
 _SOURCE: Final = "*SOURCE*"
 _SIDES: Final = ("old", "new")
@@ -339,6 +342,19 @@ def replaced(
             raise QueryError(f"ON {event} rule cannot use {side.upper()}", "42P17")
         return side, fields[1:]
 
+    def whole(side: str) -> Node:
+        row = {"RowExpr": {"args": [value(side, name) for name in names], "row_format": "COERCE_EXPLICIT_CALL"}}
+        return {"TypeCast": {"arg": row, "typeName": row_type_name(relation), WHOLE: side}}
+
+    def expanded(items: list[Any]) -> list[Any]:
+        return _same_or(items, [one for each in items for one in several(each)])
+
+    def inside(kind: str, key: str, inner: Any) -> Any:
+        """`new.*` stands for the columns in select lists, VALUES and ROW, and for the whole row anywhere else."""
+        if key in ("targetList", "exprs") or (kind, key) in (("RowExpr", "args"), ("valuesLists", "items")):
+            return expanded(inner)
+        return visit(inner, kind if key == "List" else key)
+
     def several(item: Any) -> list[Any]:
         """An entry of a list, or those that `new.*` stands for."""
         inner = item["ResTarget"].get("val") if isinstance(item, dict) and "ResTarget" in item else item
@@ -348,24 +364,39 @@ def replaced(
         values = [value(found[0], name) for name in names]
         return values if inner is item else [{"ResTarget": {"val": one}} for one in values]
 
-    def visit(item: Any) -> Any:
+    def visit(item: Any, kind: str = "") -> Any:
         if isinstance(item, list):
-            made = [one for each in item for one in several(each)]
-            return item if len(made) == len(item) and all(a is b for a, b in zip(made, item, strict=True)) else made
+            return _same_or(item, [visit(each, kind) for each in item])
         if not isinstance(item, dict):
             return item
         found = side_of(item)
         if found is not None:
             side, (first, *rest) = found
-            name = first.get("String", {}).get("sval", "*")
+            if "A_Star" in first:
+                return whole(side)
+            name = first["String"]["sval"]
             if name not in names:
                 raise QueryError(f"column {side}.{name} does not exist", "42703")
             column = value(side, name)
             return {"A_Indirection": {"arg": column, "indirection": rest}} if rest else column
-        changed = {key: visit(inner) for key, inner in item.items()}
+        changed = {key: inside(kind, key, inner) for key, inner in item.items()}
         return item if all(changed[key] is item[key] for key in item) else changed
 
     return visit(node)
+
+
+def _same_or(old: list[Any], new: list[Any]) -> list[Any]:
+    return old if len(new) == len(old) and all(a is b for a, b in zip(new, old, strict=True)) else new
+
+
+def row_type_name(relation: Table | View) -> Node:
+    """The type of a relation's rows, in a spelling that outlasts a rename."""
+    return parse_type_name(f"{STORED_COMPOSITE}{relation.type_oid}")
+
+
+def all_of(side: str) -> Node:
+    """`old.*` or `new.*`."""
+    return {"ColumnRef": {"fields": [{"String": {"sval": side}}, {"A_Star": {}}]}}
 
 
 def of_rows(side: str, name: str) -> Node:
@@ -382,6 +413,8 @@ def with_sides(node: Any) -> Any:
     fields = node.get("ColumnRef", {}).get("fields", [])
     if len(fields) == 2 and fields[0].get("String", {}).get("sval") == ROWS:
         return reference(*fields[1]["String"]["sval"].split(".", 1))
+    if WHOLE in node.get("TypeCast", ()):
+        return all_of(node["TypeCast"][WHOLE])
     return {key: with_sides(value) for key, value in node.items()}
 
 
