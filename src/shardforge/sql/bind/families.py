@@ -49,12 +49,13 @@ def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int
 
 
 def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
-    """The row types of the tables that a row type's table inherits from, or is a partition of; the nearest first."""
+    """The types whose values a table's row may stand for: those of its parents, nearest first, or its type (OF)."""
     table = catalog.row_type(type_oid) if catalog is not None and is_row_type(type_oid) else None
     if catalog is None or not isinstance(table, Table):
         return []
     above = [*(table.inheritance.parents if table.inheritance else ()), *([table.bound.parent] if table.bound else ())]
     parents = [parent.type_oid for parent in map(catalog.table_by_id, above) if parent is not None]
+    parents += [table.of_type] if table.of_type else []
     return list(dict.fromkeys([*parents, *(far for parent in parents for far in ancestor_types(catalog, parent))]))
 
 

@@ -455,7 +455,9 @@ def _joined(
     if using_alias is not None:
         named = RelationItem(using_alias["aliasname"], Values((), ()))
         named.columns = merged
+        named.aliased = True
         entries.append(Visible(named.alias, merged, named, unqualified=False))
+        check_names(scope, visible, entries[-1:])
     return item, entries
 
 

@@ -97,7 +97,7 @@ def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
 def _inherited(snapshot: CatalogSnapshot, parent: int) -> Record:
     """What tells that a partition's key came with an index of its table."""
     above = snapshot.relation_by_id(parent) if parent else None
-    if not isinstance(above, IndexRelation):
+    if not isinstance(above, IndexRelation) or not above.index.constraint_oid:
         return {}
     return {"conislocal": False, "coninhcount": 1, "conparentid": above.index.constraint_oid}
 
