@@ -44,8 +44,10 @@ class NameUses:
     """By id() of an A_Const that has dates, times or intervals: itself, and a text that means so under any setting."""
     collations: dict[int, tuple[Any, str]] = field(default_factory=dict)
     """By id() of a CollateClause: itself, and the reference to a collation that somebody has made."""
-    row_functions: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """By id() of a RangeFunction whose columns are those of a table: itself, and the table."""
+    row_functions: dict[int, tuple[Any, list[Any]]] = field(default_factory=dict)
+    """By id() of a RangeFunction: itself, and the tables whose rows its functions return."""
+    own_aliases: set[str] = field(default_factory=set)
+    """Aliases in the tree that its author did not write."""
     natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
     """By id() of a NATURAL JoinExpr: itself, and the columns that it joins by."""
     joins: dict[int, tuple[Any, Any]] = field(default_factory=dict)

@@ -74,8 +74,10 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
         assert column.id is not None
         scope.own[column.id] = column
     uses = scope.shared.env.names
-    if uses is not None and len(bound) == 1 and isinstance(row := scope.shared.catalog.row_type(bound[0].type), Table):
-        uses.row_functions[id(node)] = (node, row)
+    if uses is not None:
+        rows = (scope.shared.catalog.row_type(expression.type) for expression in bound)
+        if tables := [row for row in rows if isinstance(row, Table)]:
+            uses.row_functions[id(node)] = (node, tables)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
 

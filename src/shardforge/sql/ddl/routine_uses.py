@@ -26,7 +26,8 @@ def uses_of(routine: Routine, environment: BindEnvironment) -> Uses | None:
     columns: set[tuple[int, int]] = set()
     others: set[int] = set()
     for node, names, bound, _ in statements_of(routine, environment):
-        named = {found.id for _, found in (*names.relations.values(), *names.row_functions.values())}
+        named = {found.id for _, found in names.relations.values()}
+        named.update(table.id for _, tables in names.row_functions.values() for table in tables)
         relations |= named | set(_sequences(bound))
         columns |= set(columns_used(environment.catalog, bound, named)) | set(_columns_changed(bound))
         others |= {*types_used(bound, deparse_statement(node)), *routines_used(bound)}

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.namesakes import with_aliases
 from shardforge.sql.ddl.routine_bodies import BodyStatement, source_of, statements_of
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
@@ -127,7 +128,7 @@ class NameResolver:
         self._visible = Counter(_visible_names(query))
         self._using = set(_using_names(query))
         self.used: set[int] = set()
-        self.former_names: set[str] = set()
+        self.former_names = set(uses.own_aliases)
         """The aliases that it has written to keep names: see `View.former_names`."""
 
     @staticmethod
@@ -307,11 +308,12 @@ class NameResolver:
 
     def _row_function(self, node: Node) -> Node:
         """A function in FROM that returns the rows of a table: the query needs the table's columns."""
-        table = self._uses.row_functions[id(node)][1]
-        self.used.add(table.id)
+        tables = self._uses.row_functions[id(node)][1]
+        self.used.update(table.id for table in tables)
         made = {key: self.visit(value) for key, value in node.items()}
         old, new = (column_name(one["functions"][0]["List"]["items"][0]) for one in (node, made))
-        return made if node.get("ordinality") else self._with_alias(made, old, new, table)
+        alone = len(node["functions"]) == 1 and not node.get("ordinality")
+        return self._with_alias(made, old, new, tables[0]) if alone else made
 
     def _with_alias(self, made: Node, old_name: str, new_name: str, old: Table | View) -> Node:
         """A FROM item under the names that the query knows it and the columns of its relation by."""
@@ -503,10 +505,11 @@ def _resolved(ddl: Ddl, statement: BodyStatement) -> str:
 
 def _names_now(ddl: Ddl, view: View) -> tuple[Node, NameUses]:
     """A query, and what its names mean."""
-    query, uses = parse_query(view.query), NameUses()
     environment = expressions.environment(ddl)
-    path = view.search_path or environment.search_path
-    bind_statement(query, replace(environment, names=uses, search_path=path, text=""))
+    environment = replace(environment, search_path=view.search_path or environment.search_path, text="")
+    query, aliases = with_aliases(parse_query(view.query), environment)
+    uses = NameUses(own_aliases=aliases)
+    bind_statement(query, replace(environment, names=uses))
     return query, uses
 
 
