@@ -134,3 +134,27 @@ INSERT INTO twice_wrong VALUES (1, 3)
 INSERT INTO twice_wrong VALUES (1, 3), (2, 9)
 ---
 INSERT INTO twice_wrong VALUES (2, 9), (1, 3)
+---
+INSERT INTO region VALUES (8), (8), (3) ON CONFLICT DO NOTHING RETURNING id
+---
+CREATE TABLE elder (id int PRIMARY KEY, k int, v int NOT NULL)
+---
+CREATE TABLE younger (CHECK (k < 7)) INHERITS (elder)
+---
+INSERT INTO elder VALUES (1, 1, 1), (2, 2, 2)
+---
+INSERT INTO younger VALUES (1, 3, 3)
+---
+UPDATE elder SET id = 2, k = 9 WHERE id = 1
+---
+ALTER TABLE elder ENABLE ROW LEVEL SECURITY
+---
+CREATE POLICY small ON elder USING (true) WITH CHECK (k < 3)
+---
+GRANT ALL ON elder TO combiner
+---
+SET ROLE combiner
+---
+UPDATE elder SET v = NULL WHERE id = 1
+---
+RESET ROLE

@@ -177,9 +177,8 @@ class Conflict:
         touched: set[bytes] = set() if updater is None else run.memo.setdefault(self, set())
         inserted: set[bytes] = set()
         for offset, (row, source, arbiters, own) in enumerate(zip(rows, sources, found, wanted, strict=True)):
-            if offset and (updater is not None or not inserted.isdisjoint(own)):
-                taken = await self._taken(own, run)
-            existing = arbiters.existing(own, taken)
+            stale = offset > 0 and (updater is not None or not inserted.isdisjoint(own))
+            existing = arbiters.existing(own, await self._taken(own, run) if stale else taken)
             if existing is None:
                 if await arbiters.exclude(row, run):
                     continue

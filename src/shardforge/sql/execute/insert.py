@@ -14,7 +14,7 @@ from shardforge.sql.execute.conflict import Conflict
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.firstlock import FirstLock
-from shardforge.sql.execute.modifiers import NO_TESTS, Inserter
+from shardforge.sql.execute.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.onerow import InsertOne, OneRow
 from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
 from shardforge.sql.execute.partitions import tables_of, target_of
@@ -244,8 +244,8 @@ class Insert(TableChanging):
         try:
             proposed = await self._inserter.proposed(rows, run)
         except DatabaseError as error:
-            if in_order and run.failed and error.sqlstate.startswith(("23", "42501")):
-                await self._store(rows[: run.failed], sources[: run.failed], run, in_order=True)
+            if in_order and (earlier := rows_before(error, run)):
+                await self._store(rows[:earlier], sources[:earlier], run, in_order=True)
             raise
         if not proposed:
             return []

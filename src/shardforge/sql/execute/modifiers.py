@@ -45,6 +45,11 @@ def check_untouched(key: bytes, run: Run, done: str) -> None:
         )
 
 
+def rows_before(error: DatabaseError, run: Run) -> int:
+    """How many rows came before the one that a constraint or a policy has refused; 0 after any other error."""
+    return (run.failed or 0) if error.sqlstate.startswith(("23", "42501")) else 0
+
+
 class Modifier:
     """One operation of a statement on a table."""
 
@@ -161,7 +166,12 @@ class Updater(Modifier):
         for portion in portions(changes):
             if done:
                 await run.changed(len(portion))
-            rows = await self._replacements(portion, run)
+            try:
+                rows = await self._replacements(portion, run)
+            except DatabaseError as error:
+                if not done and (earlier := rows_before(error, run)):
+                    await self.many(portion[:earlier], run)  # a later step may find fault with one of these
+                raise
             done += [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
             stored += rows
         await self._write(done, run)
@@ -193,8 +203,10 @@ class Updater(Modifier):
     async def _replacements(self, changes: Sequence[Changed], run: Run) -> list[Row]:
         rows = [change.new or () for change in changes]
         if self.target.change.within:
-            for row in rows:  # for an UPDATE, the bounds of the named partition come before all other rules
+            for offset, row in enumerate(rows):  # for an UPDATE, the named partition's bounds come before other rules
+                run.failed = offset
                 self.target.rules.check_bounds(row, run)
+            run.failed = None
         return await self.completed(rows, run)
 
     async def _write(self, changes: Sequence[Changed], run: Run) -> None:
