@@ -52,6 +52,7 @@ class Relation:
     shows: Relation | None = None
     """What a view reads."""
     partitioned: bool = False
+    referenced: bool = False
     instead: bool = False
     """Whether INSTEAD OF triggers are on this view or on one below."""
     rows: list[dict[str, int | None]] = field(default_factory=list)
@@ -197,6 +198,7 @@ class Schema:
 
     def _foreign_key(self, table: Relation, target: Relation, *, nullable: bool) -> None:
         dice = self._dice
+        target.referenced = True
         columns = ("r", "k")[: len(target.key)]
         for row in table.rows:
             if table is target:  # its own keys must stay
@@ -262,7 +264,7 @@ class Schema:
         }
         for event in dice.some(EVENTS, 3):
             name = f"{view.name}_{event.lower()}"
-            self._function(name, "OLD, NEW", f"{self._meddling([event])} {changes[event]}")
+            self._function(name, "OLD, NEW", f"{self._meddling(view, [event])} {changes[event]}")
             self.features.append(
                 f"CREATE TRIGGER {name} INSTEAD OF {event} ON {view.name} FOR EACH ROW EXECUTE FUNCTION {name}()"
             )
@@ -277,12 +279,14 @@ class Schema:
             f" {work.strip()} IF TG_OP = 'DELETE' THEN RETURN OLD; END IF; RETURN NEW; END $$"
         )
 
-    def _meddling(self, events: Sequence[str]) -> str:
+    def _meddling(self, on: Relation, events: Sequence[str]) -> str:
         """What a trigger does to its row: it may change it or skip it."""
         dice = self._dice
         column = dice.choice(COLUMNS)
         change = f"IF TG_OP <> 'DELETE' THEN NEW.{column} := NEW.{column} % 6 + 1; END IF;"
-        skip = f"IF coalesce(NEW.{column}, OLD.{column}) % 3 = 0 THEN RETURN NULL; END IF;"
+        # If a row that moves is not inserted, PostgreSQL 15 deletes it and leaves the rows that refer to it.
+        spared = "TG_OP <> 'INSERT' AND " if on.root.partitioned and on.root.referenced else ""
+        skip = f"IF {spared}coalesce(NEW.{column}, OLD.{column}) % 3 = 0 THEN RETURN NULL; END IF;"
         return dice.choice(["", skip] if events == ["DELETE"] else ["", "", change, change, skip])
 
     def _write(self) -> str:
@@ -313,7 +317,7 @@ class Schema:
             told += "".join(f", ARRAY(SELECT {shown}::text FROM {age}_rows t ORDER BY 1)" for age in ages)
         if dice.chance(15):
             told += f", (SELECT (count(*), sum(v)) FROM {dice.choice(self.roots).name})"
-        work = self._meddling(events) if row and timing == "BEFORE" else ""
+        work = self._meddling(on, events) if row and timing == "BEFORE" else ""
         self._function(f"f{number}", told, f"{dice.maybe(12, self._write())} {work}")
         of = "" if clauses else dice.maybe(25, f" OF {', '.join(dice.some(COLUMNS, 2))}")
         listed = " OR ".join(event + of * (event == "UPDATE") for event in events)

@@ -60,11 +60,17 @@ class Statements:
         tests = [f"t.id = {number}"] * 4 + few + [dice.condition("t.")]
         return dice.maybe(92, f" WHERE {dice.choice(tests)}")
 
-    def _assignments(self, *others: str) -> str:
-        """`others`: the rows that values may come from, beside the one that changes."""
+    def _assignments(self, target: Relation, *others: str) -> str:
+        """`others`: the rows that values may come from, beside the one that changes.
+
+        No row takes over the key of a row in another partition: PostgreSQL cannot be made to change that one first.
+        """
         dice, found = self._dice, []
         for name in dice.some(COLUMNS, 2):
-            values = [self._value(), self._value(), f"t.{name}", f"t.{name} + {dice.choice([1, 2, 6])}", "DEFAULT"]
+            values = [self._value(), self._value(), f"t.{name}"]
+            step = dice.choice([1, 2, 6])
+            far = not others and target.root.partitioned and name in (*target.key, *target.unique)
+            values += [f"t.{name} + {6 if far else step}", "DEFAULT"]
             values += [f"{other}.{name}" for other in others] * 4
             found.append(f"{name} = {dice.choice(values)}")
         return ", ".join(found)
@@ -93,7 +99,7 @@ class Statements:
         action = "NOTHING"
         if arbiter and dice.chance(80):
             where = dice.maybe(30, f" WHERE {dice.condition(dice.choice(['t.', 'excluded.']))}")
-            action = f"UPDATE SET {self._assignments('excluded')}{where}"
+            action = f"UPDATE SET {self._assignments(target, 'excluded')}{where}"
         return (
             f"INSERT INTO {target.name} AS t (id, k, r, v) {self._source(target, 25)}"
             f" ON CONFLICT{arbiter} DO {action}{self._returning(target)}"
@@ -103,8 +109,10 @@ class Statements:
         return f"{self._dice.maybe(6, 'ONLY ')}{target.name} t"
 
     def _update(self, target: Relation) -> str:
-        joined = self._dice.chance(12)
-        rest = self._assignments("s") + self._joined("FROM") if joined else self._assignments() + self._where()
+        if self._dice.chance(12):
+            rest = self._assignments(target, "s") + self._joined("FROM")
+        else:
+            rest = self._assignments(target) + self._where()
         return f"UPDATE {self._named(target)} SET {rest}{self._returning(target)}"
 
     def _delete(self, target: Relation) -> str:
@@ -116,7 +124,7 @@ class Statements:
         target = target.root if target.shows else target
         clauses = [
             f"WHEN MATCHED AND {dice.condition('t.')} THEN {dice.choice(['DELETE', 'DELETE', 'DO NOTHING'])}",
-            f"WHEN MATCHED THEN UPDATE SET {self._assignments('s')}",
+            f"WHEN MATCHED THEN UPDATE SET {self._assignments(target, 's')}",
             "WHEN NOT MATCHED THEN INSERT (id, k, r, v) VALUES (s.id, s.k, s.r, s.v)",
         ]
         chosen = [clause for clause in clauses if dice.chance(65)] or clauses
@@ -128,7 +136,7 @@ class Statements:
     def _with(self, target: Relation) -> str:
         """Rows that one change returns go into another."""
         dice, other = self._dice, self._target()
-        first = dice.choice([f"DELETE FROM {target.name} t", f"UPDATE {target.name} t SET {self._assignments()}"])
+        first = dice.choice([f"DELETE FROM {target.name} t", f"UPDATE {target.name} t SET {self._assignments(target)}"])
         return (
             f"WITH changed AS ({first}{self._where()} RETURNING id, k, r, v)"
             f" INSERT INTO {other.name} AS t (id, k, r, v)"
