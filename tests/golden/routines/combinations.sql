@@ -158,3 +158,35 @@ SET ROLE combiner
 UPDATE elder SET v = NULL WHERE id = 1
 ---
 RESET ROLE
+---
+CREATE VIEW small_elders AS SELECT * FROM elder WHERE k < 7 WITH CHECK OPTION
+---
+UPDATE small_elders SET k = k + 6
+---
+CREATE FUNCTION drop_second() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+  DELETE FROM elder WHERE id = 2; RETURN NULL; END $$
+---
+CREATE TRIGGER early BEFORE UPDATE ON elder EXECUTE FUNCTION drop_second()
+---
+UPDATE elder SET v = NULL
+---
+UPDATE ONLY elder SET v = NULL WHERE id = 2
+---
+UPDATE elder SET v = 0
+---
+UPDATE ONLY elder SET v = 0 WHERE id = 2
+---
+CREATE TABLE meddled (id int PRIMARY KEY)
+---
+INSERT INTO meddled VALUES (1)
+---
+CREATE FUNCTION replace_first() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+  UPDATE meddled SET id = 2 WHERE id = 1; RETURN NULL; END $$
+---
+CREATE TRIGGER early BEFORE DELETE ON meddled EXECUTE FUNCTION replace_first()
+---
+DELETE FROM meddled WHERE id = 1
+---
+DELETE FROM meddled WHERE id = 2 RETURNING id
+---
+SELECT * FROM meddled

@@ -186,8 +186,8 @@ class Updater(Modifier):
             if fired is None:
                 return None
             change = change._replace(new=fired)
-        check_untouched(change.key, run, "updated")
         if target.leaves_partition(change, run):
+            check_untouched(change.key, run, "updated")
             if not self.may_move:
                 raise QueryError(
                     "invalid ON UPDATE specification",
@@ -197,6 +197,7 @@ class Updater(Modifier):
             if isinstance(target, PartitionedTarget):
                 return await self._move(target, change, run)
         [row] = await self._replacements([change], run)
+        check_untouched(change.key, run, "updated")
         await self._write([change._replace(new=row)], run)
         return row
 

@@ -7,7 +7,7 @@ snapshot and no second try.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -64,10 +64,16 @@ class LockedSource:
             return None
         return FirstLock(self._strength, WaitPolicy.EXISTING, partial(scan.access.key, ()))
 
-    async def rows(self, run: Run) -> list[tuple[bytes, Row]]:
-        """(row key, source row). Raises: Restart when a row has changed since the snapshot."""
+    async def rows(self, run: Run, *, in_turn: bool = False) -> list[tuple[bytes, Row]]:
+        """(row key, source row). Raises: Restart when a row has changed since the snapshot.
+
+        `in_turn`: the caller refuses a row that a trigger or function has changed, when it comes to it.
+        """
         if self.scan is not None:
-            return await self._known(self.scan, run)
+            known = await self._known(self.scan, run)
+            if not in_turn:
+                self._check_untouched((key for key, _ in each(known)), run)
+            return known
         every = await self._source.all_rows(run)
         found = table_for(len(every))
         keys: list[bytes] = Pile()
@@ -81,12 +87,14 @@ class LockedSource:
         for lock in each(held):
             if lock.changed:
                 raise Restart
-        self._check_untouched(keys, run)
+        if not in_turn:
+            self._check_untouched(each(keys), run)
         if self.met is not None:
             await self.met.check(Pile(found[key] for key in each(keys)), run)
         there: list[tuple[bytes, Row]] = Pile()
+        hidden = run.transaction.writes.hidden or ()
         for portion in portions(held):
-            there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None]
+            there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None or lock.key in hidden]
             await run.changed(len(portion))
         return there
 
@@ -148,10 +156,10 @@ class LockedSource:
         written = run.written
         return [row for row in rows if row[self._key] not in written] if written else rows
 
-    def _check_untouched(self, keys: Collection[bytes], run: Run) -> None:
+    def _check_untouched(self, keys: Iterable[bytes], run: Run) -> None:
         """Raise 27000 when a function of the condition has changed a row."""
         if run.transaction.writes.hidden:
-            for key in each(keys):
+            for key in keys:
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
     async def _known(self, scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
@@ -172,13 +180,16 @@ class LockedSource:
         alone = transaction.lock_now(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
         found: list[tuple[bytes, Row]] = Pile()
+        hidden = transaction.writes.hidden
         for part in parts(held):
             for lock in part:
-                if lock.value is None:
+                stored = lock.value
+                if hidden and lock.key in hidden:  # the statement sees the row as it was before its triggers fired
+                    [stored] = await transaction.get_many([lock.key])
+                if stored is None:
                     continue
-                row = scan.reader.row(lock.key, lock.value)
-                if scan.filter is None or passed[lock.key] == lock.value or await scan.passing([row], run):
-                    self._check_untouched((lock.key,), run)
+                row = scan.reader.row(lock.key, stored)
+                if scan.filter is None or passed[lock.key] == stored or await scan.passing([row], run):
                     found.append((lock.key, row))
         return found
 
@@ -226,14 +237,15 @@ class Update(TableChanging):
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
+        in_turn = self.acts or self.updater.in_turn or bool(run.transaction.writes.hidden)
         if self.acts:
             run.transaction.writes.hide()
-        elif self._in_place:
+        elif self._in_place and not in_turn:
             return await self._source.each(run, self._change_portion), []
-        found = await self._source.rows(run)
+        found = await self._source.rows(run, in_turn=in_turn)
         if not found:
             return 0, []
-        stored = await (self._in_turn if self.acts or self.updater.in_turn else self._together)(found, run)
+        stored = await (self._in_turn if in_turn else self._together)(found, run)
         count = len(stored) - stored.count(None)
         if self._returning is None or not count:
             return count, []
