@@ -318,11 +318,13 @@ class Schema:
         if dice.chance(15):
             told += f", (SELECT (count(*), sum(v)) FROM {dice.choice(self.roots).name})"
         work = self._meddling(on, events) if row and timing == "BEFORE" else ""
-        self._function(f"f{number}", told, f"{dice.maybe(12, self._write())} {work}")
+        write = dice.maybe(12, self._write())
+        self._function(f"f{number}", told, f"{write} {work}")
         of = "" if clauses else dice.maybe(25, f" OF {', '.join(dice.some(COLUMNS, 2))}")
         listed = " OR ".join(event + of * (event == "UPDATE") for event in events)
         if not (row or clauses or on.shows):
-            listed += dice.maybe(30, " OR TRUNCATE")
+            # PostgreSQL 15 fails with XX001 at the deferred check of a row that was written just before TRUNCATE.
+            listed += dice.maybe(0 if write else 30, " OR TRUNCATE")
         constraint = row and timing == "AFTER" and not clauses and dice.chance(20)
         ages = [age for age, without in (("OLD.", "INSERT"), ("NEW.", "DELETE")) if without not in events]
         when = f" WHEN ({dice.condition(dice.choice(ages))})" if row and ages and dice.chance(30) else ""
