@@ -33,7 +33,7 @@ setup: $(READY)  ## the virtual environment with everything pinned, and the pack
 
 # What a node and its build need. The tests need twice as much.
 $(PLAIN)/.runs: requirements-run.lock
-	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed") if sys.version_info < (3, 11) else None'
+	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 to 3.14 is needed") if not (3, 11) <= sys.version_info < (3, 15) else None'
 	test -x $(BIN)/python || $(PYTHON) -m venv --clear $(PLAIN)
 	sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
 	$(PIP) --require-hashes -r $(PLAIN)/uv.lock
