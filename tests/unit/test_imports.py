@@ -183,6 +183,13 @@ def test_a_value_stays_as_it_is_or_a_note_says_what_became_of_it(saved, cells, k
     assert not read or f'"{cells[0]}" in line 2' in source.notes[0]
 
 
+def test_a_note_names_the_value_that_keeps_a_column_text(saved):
+    assert opened(saved("a,b,c\n#DIV/0!,1,Ada\n2,about 2,Grace\n")).notes == [
+        'column "a" stays text because of "#DIV/0!" in line 2',
+        'column "b" stays text because of "about 2" in line 3',
+    ]
+
+
 def test_options_decide_about_centuries_nulls_and_texts(saved):
     file = saved("Born,land,n\n14.03.65,NA,NaN\n02.11.12,-,1.5\n")
     assert 'line 2: "14.03.65" in column "born" does not say its century' in refusal(file)
@@ -227,6 +234,7 @@ def test_json_lines_keep_their_digits_and_their_texts(saved):
         (b'{"a": "\\ud800"}\n', "line 1: a text cannot hold"),
         (b'[{"a": 1}]', "line 1 is no JSON object"),
         (b'a,b\n1,"x\n2,y\n', "line 2: unexpected end of data"),
+        (b"a,b\n1,x\0\n", "line 2: a text cannot hold the byte 0"),
         (b"", "has no rows"),
         (b"PK\x03\x04 and no more", "cannot be read as an xlsx workbook"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1", "is an xls workbook"),

@@ -12,7 +12,18 @@ from typing import Final, NamedTuple
 
 from shardforge.imports.choices import Choices, FileError, counted, shown
 from shardforge.imports.columns import Target
-from shardforge.imports.forms import MOMENTS, NUMBERS, OPPOSITE, POINT, TEXT, Exact, Form, forms, has_short_year
+from shardforge.imports.forms import (
+    MOMENTS,
+    NUMBERS,
+    OPPOSITE,
+    POINT,
+    TEXT,
+    Exact,
+    Form,
+    forms,
+    has_short_year,
+    is_value,
+)
 
 MISSING: Final = frozenset(
     ("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N"),
@@ -49,6 +60,7 @@ class Kind:
         self.name = name
         self.form = TEXT
         self._choices = choices
+        self._typed = typed
         self._no_text = target is not None and (target.category in _READ_CATEGORIES or target.type == "uuid")
         self._keeps_blanks = target is None or target.category == _STRINGS
         self._as_text = as_text or (target is not None and not self._no_text)
@@ -87,6 +99,8 @@ class Kind:
         self._values += 1
         if self._no_text and self._day_and_month is None and _DAY_AND_MONTH(value):
             self._day_and_month = Found(line, value)
+        if not self._forms and self._values == 2 and not (isinstance(value, Exact) if self._typed else is_value(value)):
+            self._odd = None  # it is a column of words
         if not self._forms or (not exact and value in self._remembered):
             return
         if not exact and len(self._remembered) < _REMEMBERED_MAX:
@@ -104,7 +118,7 @@ class Kind:
         texts = {form: text for form in self._forms if (text := form.read(found.value)) is not None}
         self._forms = list(texts)
         if not texts:
-            self._odd = found if self._values > 1 else None
+            self._odd = found
             return
         for form, text in texts.items():
             if text != found.value and form.type != "boolean":
@@ -180,7 +194,7 @@ class Kind:
             yield f"{column}: {changed} is read as {self.form.read(changed.value)}; see --text"
         if self.form is not TEXT or self._no_text:
             return
-        if self._odd is not None:
+        if self._odd is not None and self._values > 1:
             yield f"{column} stays text because of {self._odd}"
         elif self._code is not None and self._forms:
             yield f"{column} stays text, because {self._code} may be a code; --append loads it into a column of numbers"

@@ -36,7 +36,9 @@ def encoding_of(file: Path, given: str = "") -> str:
         while True:
             block = source.read(_BLOCK)
             if b"\0" in block:
-                raise FileError(f"{file.name} is no text", "Name its encoding if it is: --encoding utf-16-le")
+                line += block.count(b"\n", 0, block.index(b"\0"))
+                hint = "If the file is in UTF-16, say so: --encoding utf-16-le"
+                raise FileError(f"{file.name}, line {line}: a text cannot hold the byte 0", hint)
             try:
                 line += decoder.decode(block, final=not block).count("\n")
             except UnicodeDecodeError as error:
