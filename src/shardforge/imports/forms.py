@@ -114,6 +114,14 @@ _AFTER_THE_DAY: Final = {
     "timestamp": rf"(?:(?:T|,? +){_CLOCK})?",
     "timestamptz": rf"(?:T|,? +){_CLOCK}(?P<zone> ?(?:Z|UTC|[+-](?:0\d|1[0-5])(?::?[0-5]\d){{0,2}}))",
 }
+_SURE_DAY: Final = r"[1-9]\d{3}-(0[1-9]|1[0-2])-(0[1-9]|1\d|2[0-8])"
+_SURE_TIME: Final = r"[ T]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?"
+_AS_IN_SQL: Final = {
+    "date": _SURE_DAY,
+    "timestamp": _SURE_DAY + _SURE_TIME,
+    "timestamptz": _SURE_DAY + _SURE_TIME + r"(Z|[+-]0\d(:00)?)",
+}
+"""The usual values, which need no calendar."""
 _SHORT_YEAR: Final = re.compile(r"(\d\d?[-/. ]\w+[-/. ]|\w+ \d\d?, )\d\d(?!\d)", re.ASCII).match
 
 
@@ -125,7 +133,11 @@ def has_short_year(value: str) -> bool:
 def _moment(type_name: str, style: str, years_from: int) -> Form:
     patterns = [re.compile(day + _AFTER_THE_DAY[type_name], re.ASCII | re.IGNORECASE) for day in _DAYS[style]]
 
+    as_in_sql = re.compile(_AS_IN_SQL[type_name], re.ASCII).fullmatch
+
     def read(value: str) -> str | None:
+        if as_in_sql(value):
+            return value
         found = next(filter(None, (pattern.fullmatch(value) for pattern in patterns)), None)
         if found is None:
             return None

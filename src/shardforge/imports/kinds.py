@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from shardforge.imports.choices import Choices, FileError, counted, shown
 from shardforge.imports.columns import Target
 from shardforge.imports.forms import (
+    COMMA,
     MOMENTS,
     NUMBERS,
     OPPOSITE,
@@ -33,6 +34,7 @@ _CODE: Final = re.compile(r"\+[\d ]+|\d+[eE]\d+", re.ASCII).fullmatch
 """Phone numbers and part numbers that can be read as numbers."""
 _NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]").search
 _SMALL_INTEGER: Final = re.compile(r"[1-9]\d{0,8}", re.ASCII).fullmatch
+_SHORT_DECIMAL: Final = re.compile(r"-?(0|[1-9]\d{0,8})\.\d{1,8}", re.ASCII).fullmatch
 _DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
 _STRINGS: Final = "S"
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
@@ -105,14 +107,20 @@ class Kind:
             return
         if not exact and len(self._remembered) < _REMEMBERED_MAX:
             self._remembered.add(value)
-        if (
-            self._forms[0].type == "integer"
-            and self._values > 1
-            and _SMALL_INTEGER(value)
-            and self._forms[0].read(value)
-        ):
-            return  # every form of numbers reads it alike
-        self._narrow(Found(line, value))
+        if self._values == 1 or not self._tells_nothing_new(value):
+            self._narrow(Found(line, value))
+
+    def _tells_nothing_new(self, value: str) -> bool:
+        """Whether every form that is left reads a value as it stands. Most values need no more than this test."""
+        first = self._forms[0]
+        if first.type in MOMENTS:
+            return not first.style and first.read(value) == value
+        if first.type not in NUMBERS or (self._typed and not isinstance(value, Exact)):
+            return False
+        if "." not in value:
+            return _SMALL_INTEGER(value) is not None
+        has_point = first.type not in ("integer", "bigint") and self._has_no_codes and COMMA not in self.styles
+        return has_point and _SHORT_DECIMAL(value) is not None
 
     def _narrow(self, found: Found) -> None:
         texts = {form: text for form in self._forms if (text := form.read(found.value)) is not None}
