@@ -7,6 +7,7 @@ import pytest
 from shardforge.sql.catalog.descriptors import Sequence, Table
 from tests.asynchronous import given_by
 from tests.ddl_bench import Bench, on_bench
+from tests.inprocess import failure, run, run_script, running_node, session_of
 
 
 def table_of(bench: Bench, name: str) -> Table:
@@ -276,3 +277,32 @@ async def test_names_that_need_quotes(bench: Bench, *, name: str):
     await bench.run(f'CREATE TABLE "{quoted}" ("{quoted}" int PRIMARY KEY)')
     assert table_of(bench, name).columns[0].name == name
     await bench.run(f'DROP TABLE "{quoted}"')
+
+
+async def test_no_table_gets_a_column_whose_values_cannot_be_stored() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(session, "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS SELECT ctid AS place FROM t")
+        refused = {
+            "ALTER TABLE t ADD path jsonpath": "jsonpath",
+            "ALTER TABLE t ALTER a TYPE refcursor USING NULL": "refcursor",
+            "CREATE TABLE u (rights aclitem[])": "aclitem[]",
+            "CREATE TABLE u AS TABLE v": "tid",
+            "CREATE TABLE u (LIKE v)": "tid",
+            "CREATE TABLE u (whole v)": "tid",
+        }
+        for statement, name in refused.items():
+            error = await failure(session, statement)
+            assert (error.sqlstate, error.message) == ("0A000", f"a column of type {name} is not supported")
+        assert await run(session, "TABLE t") == [(1,)]
+
+
+async def test_a_foreign_key_is_altered_at_the_partitioned_table_only() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE target (id int PRIMARY KEY)")
+        await run(session, "CREATE TABLE whole (id int CONSTRAINT k REFERENCES target) PARTITION BY LIST (id)")
+        await run(session, "CREATE TABLE part PARTITION OF whole DEFAULT")
+        assert (await failure(session, "ALTER TABLE part ALTER CONSTRAINT k DEFERRABLE")).sqlstate == "42P16"
+        await run(session, "ALTER TABLE whole ALTER CONSTRAINT k DEFERRABLE")
+        assert await run(session, "SELECT condeferrable FROM pg_constraint WHERE conname = 'k'") == [(True,), (True,)]

@@ -38,6 +38,7 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
     source = _source(ddl, node["relation"])
     wanted = int(node.get("options", 0))
     for column in build.visible_columns(source):
+        require_storable(ddl, column.type_oid)
         into.columns.append(_column(ddl, source, column, wanted))
     if wanted & CONSTRAINTS:
         into.checks.extend(
@@ -73,7 +74,6 @@ def _source(ddl: Ddl, node: Node) -> Table:
     if ddl.ctx.access is not None:
         ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
     if isinstance(found, CompositeType):
-        require_storable(ddl, found.id)
         found = View(TableId(found.id), found.name, found.schema_id, "", found.columns)
     return found.as_table() if isinstance(found, View) else found
 

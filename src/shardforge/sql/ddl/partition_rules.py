@@ -60,6 +60,11 @@ async def _check_partition(ddl: Ddl, table: Table, command: Node) -> None:
         came = {key.name for key in table.foreign_keys if key.parent} | {i.name for i in table.indexes if i.parent}
         if name in came or has_inherited_check(ddl, table, name):
             raise QueryError(f'cannot drop inherited constraint "{name}" of relation "{table.name}"', "42P16")
+    if subtype == "AT_AlterConstraint":
+        name = command["def"]["ATAlterConstraint"]["conname"]
+        if any(key.parent and key.name == name for key in table.foreign_keys):
+            message = f'cannot alter constraint "{name}" on relation "{table.name}"'
+            raise QueryError(message, "42P16", hint="You may alter the constraint it derives from instead.")
     column = build.column_named(table, name)
     if column is None:
         return

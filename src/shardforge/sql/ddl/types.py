@@ -15,12 +15,14 @@ from shardforge.sql.ddl.names import position_of, shown, split_name, strings
 from shardforge.sql.types.registry import (
     array_of,
     find_type,
+    format_type,
     is_array,
     supported,
     type_by_oid,
     type_named,
     typmod_in,
 )
+from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.turns import breathe
 
 SERIALS: Final = {
@@ -63,6 +65,9 @@ def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
     if not supported(oid):
         what = f"type {found.display}" if row is None else f"a column of the row type of table {row.name}"
         raise unsupported(what, position=position)
+    element = element_of(oid) or oid
+    if not (kind_of(element) or subtype_of(element) or range_of(element) or is_composite(element)):
+        raise unsupported(f"a column of type {format_type(oid)}", position=position)
     for field in () if row is None else fields_of(row):
         require_storable(ddl, field.type_oid, position)
 
