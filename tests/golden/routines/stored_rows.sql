@@ -131,3 +131,5 @@ INSERT INTO people VALUES (1, 'Ann')
 CREATE FUNCTION greeting(person) RETURNS text LANGUAGE sql AS 'SELECT upper($1.name)'
 ---
 SELECT greeting(people), people::person FROM people
+---
+SELECT has_table_privilege('people', 'RULE'), has_table_privilege('people', 'rule, select')

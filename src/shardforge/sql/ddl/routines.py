@@ -225,7 +225,12 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
     if language not in LANGUAGES:
         raise QueryError(f'language "{language}" does not exist', "42704")
     parameters = parameters_of(ddl, node.get("parameters", []), procedure=procedure)
-    result, returns_set, domain = _result(ddl, node, parameters)
+    try:
+        result, returns_set, domain = _result(ddl, node, parameters)
+    except QueryError as error:
+        if error.sqlstate == "42704" and language in OF_SYMBOLS:  # PostgreSQL would make a shell type
+            raise unsupported("CREATE FUNCTION for the input of a new base type") from None
+        raise
     if language == PYTHON:
         _check_python(ddl, result)
     library = ""

@@ -65,6 +65,8 @@ def _wanted(kind: str, text: str) -> Wanted:
     for part in _listed(text):
         word = part.upper()
         name = word.removesuffix(" WITH GRANT OPTION")
+        if (kind, name) == ("table", "RULE"):  # nobody has this right of old releases, but tools still ask
+            continue
         letter = _RIGHTS[kind].get(name)
         if letter is None:
             raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
@@ -90,7 +92,7 @@ def has_privilege(
     """Whether a role has one of the rights on an object; None when there is no such object."""
     wanted = _wanted(kind, text)
     who = _role(known, role)
-    superuser = who is not None and who.superuser
+    superuser = who is not None and who.superuser and bool(wanted)
     if kind in ("language", "tablespace"):
         return superuser or kind == "language"
     found = _object(known, kind, given)
