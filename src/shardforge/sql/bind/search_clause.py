@@ -12,6 +12,7 @@ Source: PostgreSQL 15, src/backend/rewrite/rewriteSearchCycle.c.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import combinations
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql.bind.names import column_name
@@ -23,6 +24,7 @@ _TERM: Final = "*"
 
 
 class _Added(NamedTuple):
+    purpose: str
     name: str
     first: Node
     """Its value in the first term."""
@@ -54,19 +56,19 @@ def _target(value: Node, name: str = "") -> Node:
     return {"ResTarget": {"val": value, **({"name": name} if name else {})}}
 
 
-def _path(name: str, columns: list[Node]) -> _Added:
-    return _Added(
-        name, {"A_ArrayExpr": {"elements": [_row(columns)]}}, _operation("||", _column(_TERM, name), _row(columns))
-    )
+def _path(purpose: str, name: str, columns: list[Node]) -> _Added:
+    first = {"A_ArrayExpr": {"elements": [_row(columns)]}}
+    return _Added(purpose, name, first, _operation("||", _column(_TERM, name), _row(columns)))
 
 
 def _search(clause: Node, names: Iterable[str], error: Raise) -> _Added:
     columns = _columns(clause["search_col_list"], names, "search", error)
     name = clause["search_seq_column"]
     if not clause.get("search_breadth_first"):
-        return _path(name, columns)
+        return _path("search sequence", name, columns)
     depth = {"A_Indirection": {"arg": _column(_TERM, name), "indirection": [_string("f1")]}}
-    return _Added(name, _row([_integer(0), *columns]), _row([_operation("+", depth, _integer(1)), *columns]))
+    deeper = _row([_operation("+", depth, _integer(1)), *columns])
+    return _Added("search sequence", name, _row([_integer(0), *columns]), deeper)
 
 
 def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _Added]:
@@ -75,7 +77,7 @@ def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _A
     met = _operation("=", _row(columns), _column(_TERM, path), "AEXPR_OP_ANY")
     value, default = clause["cycle_mark_value"], clause["cycle_mark_default"]
     marked = {"CaseExpr": {"args": [{"CaseWhen": {"expr": met, "result": value}}], "defresult": default}}
-    return _Added(mark, default, marked), _path(path, columns)
+    return _Added("cycle mark", mark, default, marked), _path("cycle path", path, columns)
 
 
 def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) -> list[Node]:
@@ -83,6 +85,8 @@ def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) 
     for name in found:
         if name not in names:
             raise error(f'{word} column "{name}" not in WITH query column list', "42601")
+        if found.count(name) > 1:
+            raise error(f'{word} column "{name}" specified more than once', "42701")
     return [_column(_TERM, name) for name in found]
 
 
@@ -128,7 +132,8 @@ def without_clauses(node: Node, error: Raise) -> Node:
     if query.get("op") != "SETOP_UNION" or query["rarg"].get("op") != "SETOP_NONE":
         raise error("WITH query is not recursive", "42601")
     alias = _alias(query["rarg"].get("fromClause", ()), name)
-    if alias is None:
+    own_queries = query["rarg"].get("withClause", {}).get("ctes", ())
+    if alias is None or any(item["CommonTableExpr"]["ctename"] == name for item in own_queries):
         text = 'with a SEARCH or CYCLE clause, the recursive reference to WITH query "{}" must be at the top level'
         raise error(text.format(name) + " of its right-hand SELECT", "0A000")
     given = [item["String"]["sval"] for item in node.get("aliascolnames", ())]
@@ -139,6 +144,9 @@ def without_clauses(node: Node, error: Raise) -> Node:
         added.append(_search(node["search_clause"], names, error))
     if "cycle_clause" in node:
         added += _cycle(node["cycle_clause"], names, error)
+    for one, other in combinations(added, 2):
+        if one.name == other.name:
+            raise error(f"{one.purpose} column name and {other.purpose} column name are the same", "42601")
     for column in added:
         if column.name in names:
             raise error(f'column name "{column.name}" already used in WITH query column list', "42601")
