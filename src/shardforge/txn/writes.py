@@ -253,8 +253,10 @@ class WriteBuffer:
     def open_view(self) -> KeyTable[Before]:
         """A table for `hidden` that notes all writes from now on, until `close_view`."""
         view: KeyTable[Before] = KeyTable()
-        for key, before in each(self.hidden.items() if self.hidden else ()):
-            view[key] = before
+        if self.hidden:
+            for key, before in self.hidden.items():
+                breathe()
+                view[key] = before
         self._views.append(view)
         return view
 

@@ -28,9 +28,11 @@ class RowSource:
     async def begin(self) -> None:
         """Read the first rows ahead."""
         try:
-            self._rest = await anext(self._batches, None) or []
+            first = await anext(self._batches, None)
         except DatabaseError as error:  # whoever fetches rows is told
             self._failure = error
+        else:
+            self._rest = first or []
 
     async def fetch(self, count: int) -> list[Row]:
         """Up to `count` rows (all for 0); fewer means that there are no more."""
