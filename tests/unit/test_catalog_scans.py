@@ -81,3 +81,13 @@ async def test_the_tables_are_listed_as_they_are_now() -> None:
         await run(two, "CREATE TABLE d (i int)")
         assert await run(one, names) == [("a d",)]
         assert await calls(run(one, names)) < 1.1 * work
+
+
+async def test_a_subquery_makes_the_rows_of_a_catalog_table_once() -> None:
+    """pg_dump asks so for the casts of each function."""
+    sql = "SELECT count(*) FROM generate_series(1, {}) g WHERE g = 0 OR EXISTS (SELECT FROM pg_cast WHERE castfunc = g)"
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, sql.format(1))
+        few, many = [await calls(run(session, sql.format(rows)), "shardforge.sql.virtual") for rows in (2, 50)]
+        assert 0 < many < 2 * few

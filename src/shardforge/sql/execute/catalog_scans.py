@@ -25,6 +25,7 @@ from shardforge.turns import breathe
 
 _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
 """psql's pattern for a name without wildcards."""
+_ALL_ROWS: Final = "all rows"
 
 
 class VirtualScan(Operator):
@@ -75,7 +76,16 @@ class VirtualScan(Operator):
         run.memo[self] = None if values is None else (column, values)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        for batch in chunks(await self._made(self._narrowed(run.exec.virtual_context(), run))):
+        whole = run.exec.virtual_context()
+        context = self._narrowed(whole, run)
+        # A subquery may ask again for each outer row. Views, such as pg_locks, can change within a statement.
+        lasts = context is whole and self._table.kind == "r"
+        rows: list[tuple[Any, ...]] | None = run.memo.get((self, _ALL_ROWS)) if lasts else None
+        if rows is None:
+            rows = await self._made(context)
+            if lasts:
+                run.memo[self, _ALL_ROWS] = rows
+        for batch in chunks(rows):
             yield batch
 
     def _narrowed(self, context: VirtualContext, run: Run) -> VirtualContext:
