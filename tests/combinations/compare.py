@@ -26,11 +26,13 @@ import psycopg
 from psycopg.pq import DiagnosticField
 
 from bench.servers import beside_postgres, postgres_folder
-from tests.combinations.schemas import ROLES, Dice, Schema
+from tests.combinations.schemas import ROLES, SEES, Dice, Schema
 from tests.combinations.statements import Statements
 
 SEEDS_PER_SCHEMA = 40
 OTHER_ORDERS = 24
+AVOIDED_PLANS = ((), ("hashagg", "sort"), ("nestloop",))
+"""A join's method decides the order of its rows too. PostgreSQL is asked without each of these in turn."""
 
 
 class Answer(NamedTuple):
@@ -116,15 +118,22 @@ class Server:
 def agrees(ours: Sequence[Answer], theirs: Sequence[Sequence[Answer]]) -> bool:
     """Whether ours are PostgreSQL's answers for some order of the rows.
 
-    The order of a statement's calls does not count if PostgreSQL itself has made these calls in several orders.
+    Of a statement's calls, the order does not count if PostgreSQL itself has made them in several orders. Nor does what
+    they saw of the tables, if that too has varied in PostgreSQL.
     """
 
-    def unordered(answers: Sequence[Answer]) -> list[Answer]:
-        return [answer._replace(calls=tuple(sorted(answer.calls))) for answer in answers]
+    def bare(answers: Sequence[Answer]) -> list[Answer]:
+        return [one._replace(calls=tuple(sorted(call.split(SEES)[0] for call in one.calls))) for one in answers]
 
-    alike = [answers for answers in theirs if unordered(answers) == unordered(ours)]
-    orders = [{answers[step].calls for answers in alike} for step in range(len(ours))]
-    return all(answer.calls in seen or len(seen) > 1 for answer, seen in zip(ours, orders, strict=True))
+    alike = [answers for answers in theirs if bare(answers) == bare(ours)]
+    for step, answer in enumerate(ours):
+        in_order = {answers[step].calls for answers in alike}
+        unordered = {tuple(sorted(calls)) for calls in in_order}
+        if answer.calls not in in_order and len(in_order) < 2:
+            return False
+        if tuple(sorted(answer.calls)) not in unordered and len(unordered) < 2:
+            return False
+    return True
 
 
 def script(combination: Combination, answers: dict[str, tuple[list[Answer], str]]) -> str:
@@ -177,9 +186,14 @@ class Comparison:
         self, combination: Combination, ours: list[Answer], theirs: list[list[Answer]]
     ) -> bool:
         order = Dice(combination.seed)
-        while len(theirs) <= OTHER_ORDERS and not agrees(ours, theirs):
-            self.postgres.reload(combination.schema, order)
-            theirs.append(self.postgres.answers(combination))
+        for avoided in AVOIDED_PLANS:
+            self.postgres.run([f"SET enable_{plan} = off" for plan in avoided])
+            for _ in range(OTHER_ORDERS):
+                if agrees(ours, theirs):
+                    break
+                self.postgres.reload(combination.schema, order)
+                theirs.append(self.postgres.answers(combination))
+            self.postgres.run([f"RESET enable_{plan}" for plan in avoided])
         self.postgres.reload(combination.schema, None)
         return agrees(ours, theirs)
 

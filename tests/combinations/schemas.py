@@ -16,6 +16,8 @@ COLUMNS = ("id", "k", "r", "v")
 ROLES = ("member", "keeper")
 STORED = range(1, 7)
 """The values of the first rows. Every partitioned table has a place for these."""
+SEES = "sees"
+"""In the notice of a trigger's call, this word comes before what the trigger has read from a table."""
 EVENTS = ("INSERT", "UPDATE", "DELETE")
 ACTIONS = ("NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT")
 
@@ -316,7 +318,7 @@ class Schema:
             shown = "(id, k, r, v)" if on.partitioned else "t"
             told += "".join(f", ARRAY(SELECT {shown}::text FROM {age}_rows t ORDER BY 1)" for age in ages)
         if dice.chance(15):
-            told += f", (SELECT (count(*), sum(v)) FROM {dice.choice(self.roots).name})"
+            told += f", '{SEES}', (SELECT (count(*), sum(v)) FROM {dice.choice(self.roots).name})"
         work = self._meddling(on, events) if row and timing == "BEFORE" else ""
         write = dice.maybe(12, self._write())
         self._function(f"f{number}", told, f"{write} {work}")

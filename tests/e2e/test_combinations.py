@@ -26,3 +26,11 @@ def test_the_order_of_calls_counts_unless_postgresql_varies_it() -> None:
     assert not agrees(calls("abc"), [calls("cba"), calls("cba")])
     assert not agrees(calls("ab"), [calls("cba"), calls("bac")])
     assert not agrees([Answer("ERROR 23505")], [[Answer("ERROR 23514")], calls("abc")])
+
+
+def test_what_a_trigger_sees_counts_unless_postgresql_varies_it() -> None:
+    def sees(number: int) -> list[Answer]:
+        return [Answer("UPDATE 1", calls=(f"t BEFORE ROW sees {number}",))]
+
+    assert agrees(sees(1), [sees(2), sees(3)])
+    assert not agrees(sees(1), [sees(2), sees(2)])
