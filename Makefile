@@ -21,7 +21,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
 	$(RUNS)/bin/shardforge start
@@ -97,6 +97,12 @@ bench-quick: $(READY) $(RUNS)/.ready
 
 bench-steady: $(READY) $(RUNS)/.ready  ## three nodes at rest, then ten minutes of full load: processor time, memory, elections
 	$(RUNS)/bin/python -m bench.steady
+
+bench-literals: $(READY) $(RUNS)/.ready  ## an hour of statements with ever new literals: a node's memory must level off
+	$(RUNS)/bin/python -m bench.literals --small-caches
+
+bench-size: $(READY) $(RUNS)/.ready  ## large loads beside a writer, a thousand waiters for a row, many versions; about 15 minutes
+	$(RUNS)/bin/python -m bench.size
 
 bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
 	$(RUNS)/bin/python -m bench.tpcc

@@ -57,6 +57,10 @@ class Running:
         """Proportional memory of the server and its children, in MB."""
         return sum(_memory_kb(text).get("Pss", 0) for text in self._told("smaps_rollup")) / 1024
 
+    def anonymous_mb(self) -> float:
+        """The same without libraries, whose share changes as other programs come and go."""
+        return sum(_memory_kb(text).get("Anonymous", 0) for text in self._told("smaps_rollup")) / 1024
+
     def cpu_seconds(self) -> float:
         """Processor time that the server and its children have had, those that ended included."""
         return sum(self.cpu_seconds_each())
