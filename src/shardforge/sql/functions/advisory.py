@@ -71,7 +71,7 @@ def _unlock(*, shared: bool) -> Callable[..., bool]:
 
 def _register(name: str, function: Callable[..., object]) -> None:
     """For one bigint and for two integers."""
-    implements(f"{name}_int8", f"{name}_int4", context=True)(function)
+    implements(f"{name}_int8", f"{name}_int4", context=True, needs_leader=True)(function)
 
 
 for _shared, _mode in ((False, ""), (True, "_shared")):
@@ -87,7 +87,7 @@ for _shared, _mode in ((False, ""), (True, "_shared")):
     _register(f"pg_advisory_unlock{_mode}", _unlock(shared=_shared))
 
 
-@implements("pg_advisory_unlock_all", context=True)
+@implements("pg_advisory_unlock_all", context=True, needs_leader=True)
 def pg_advisory_unlock_all(context: EvalContext) -> str:
     """Give back all locks of the session."""
     context.steps.once(context.session.advisory.release_all)

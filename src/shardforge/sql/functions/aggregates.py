@@ -15,10 +15,8 @@ import operator
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
-from functools import cache, reduce
-from importlib import import_module
+from functools import reduce
 from itertools import chain
-from pkgutil import iter_modules
 from typing import Any, Final, TypeAlias
 
 from shardforge import copies
@@ -29,6 +27,7 @@ from shardforge.sql.functions.comparison import nan_larger, nan_smaller
 from shardforge.sql.functions.math import out_of_range
 from shardforge.sql.functions.numeric import numeric_add, numeric_div
 from shardforge.sql.functions.numeric_math import variance
+from shardforge.sql.functions.registry import load
 from shardforge.sql.functions.vector import vector_function
 from shardforge.sql.types import float_arithmetic, oids
 from shardforge.sql.types.floats import single
@@ -69,16 +68,9 @@ def implements_aggregate(*names: str) -> Callable[[AggregateFactory], AggregateF
     return register
 
 
-@cache
-def _load() -> None:
-    package = import_module(__package__)
-    for module in iter_modules(package.__path__):
-        import_module(f"{__package__}.{module.name}")
-
-
 def aggregate(name: str, arg_types: tuple[int, ...], result_type: int = 0) -> AggregateImplementation | None:
     """The implementation of an aggregate, or None. `arg_types` are the actual types, direct arguments first."""
-    _load()
+    load()
     factory = _factories.get(name)
     return None if factory is None else factory(arg_types, result_type)
 

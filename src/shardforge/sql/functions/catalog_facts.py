@@ -36,14 +36,14 @@ _OF_COLUMN: Final = {
 }
 
 
-@implements("pg_indexam_has_property")
+@implements("pg_indexam_has_property", needs_leader=True)
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
     """Whether indexes of a method can do something."""
     found = _OF_METHOD.get(abridged(name).lower())
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
-@implements("pg_index_has_property", context=True)
+@implements("pg_index_has_property", context=True, needs_leader=True)
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index can do something."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
@@ -51,7 +51,7 @@ def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | N
     return None if found is None or index is None else index.method in found
 
 
-@implements("pg_index_column_has_property", context=True)
+@implements("pg_index_column_has_property", context=True, needs_leader=True)
 def pg_index_column_has_property(context: EvalContext, oid: int, column: int, name: str) -> bool | None:
     """Whether a column of an index is ordered so, or can be used so."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
@@ -73,7 +73,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     return None if found is None else index.method in found
 
 
-@implements("pg_available_extensions")
+@implements("pg_available_extensions", needs_leader=True)
 def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
     """(name, version, comment) of what CREATE EXTENSION takes."""
     yield "plpgsql", "1.0", "PL/pgSQL procedural language"
@@ -86,14 +86,14 @@ def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
 _UPDATE, _INSERT, _DELETE = 4, 8, 16
 
 
-@implements("pg_relation_is_updatable", context=True)
+@implements("pg_relation_is_updatable", context=True, needs_leader=True)
 def pg_relation_is_updatable(context: EvalContext, oid: int, include_triggers: bool) -> int:
     """The bits of UPDATE, INSERT and DELETE, for those that the relation takes."""
     events: str = context.catalog.writable(oid, 0, include_triggers)
     return sum(bit for letter, bit in (("u", _UPDATE), ("i", _INSERT), ("d", _DELETE)) if letter in events)
 
 
-@implements("pg_column_is_updatable", context=True)
+@implements("pg_column_is_updatable", context=True, needs_leader=True)
 def pg_column_is_updatable(context: EvalContext, oid: int, column: int, include_triggers: bool) -> bool:
     """Whether a column can be updated, and its rows be deleted."""
     return column > 0 and {"u", "d"} <= set(context.catalog.writable(oid, column, include_triggers))
@@ -107,7 +107,7 @@ def _count(source: str, name: str) -> None:
         count: int = getattr(context.session.instance.usage.of(oid), name)
         return count
 
-    implements(source, context=True)(ask)
+    implements(source, context=True, needs_leader=True)(ask)
 
 
 for _source, _name in (
@@ -128,8 +128,8 @@ def _rows(context: EvalContext, oid: int) -> tuple[int, int]:
     return found
 
 
-implements("pg_stat_get_live_tuples", context=True)(lambda context, oid: _rows(context, oid)[0])
-implements("pg_stat_get_dead_tuples", context=True)(lambda context, oid: _rows(context, oid)[1])
+implements("pg_stat_get_live_tuples", context=True, needs_leader=True)(lambda context, oid: _rows(context, oid)[0])
+implements("pg_stat_get_dead_tuples", context=True, needs_leader=True)(lambda context, oid: _rows(context, oid)[1])
 implements(
     "pg_stat_get_tuples_hot_updated",
     "pg_stat_get_mod_since_analyze",
@@ -140,10 +140,12 @@ implements(
     "pg_stat_get_autovacuum_count",
     "pg_stat_get_analyze_count",
     "pg_stat_get_autoanalyze_count",
+    needs_leader=True,
 )(lambda oid: 0)
 implements(
     "pg_stat_get_last_vacuum_time",
     "pg_stat_get_last_autovacuum_time",
     "pg_stat_get_last_analyze_time",
     "pg_stat_get_last_autoanalyze_time",
+    needs_leader=True,
 )(lambda oid: None)

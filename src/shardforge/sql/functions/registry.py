@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 from typing import Any, TypeAlias, TypeVar
 
 from shardforge.sql.pgdata import ProcRow
@@ -43,18 +43,22 @@ class _Registered:
     call: Function
     context: bool
     typed: bool
+    needs_leader: bool
 
 
 _registered: dict[str, _Registered] = {}
 
 
-def implements(*keys: str, context: bool = False, typed: bool = False) -> Callable[[F], F]:
-    """Register the decorated function for each key: a prosrc, or `name(argument types)`."""
+def implements(*keys: str, context: bool = False, typed: bool = False, needs_leader: bool = False) -> Callable[[F], F]:
+    """Register the decorated function for each key: a prosrc, or `name(argument types)`.
+
+    `needs_leader`: it asks the session for what only the leading node has, or it waits.
+    """
 
     def register(function: F) -> F:
         for key in keys:
             assert key not in _registered, f"{key} is implemented twice"
-            _registered[key] = _Registered(function, context, typed)
+            _registered[key] = _Registered(function, context, typed, needs_leader)
         return function
 
     return register
@@ -68,19 +72,20 @@ def signature(proc: ProcRow) -> str:
 def load_in_steps() -> Iterator[None]:
     """Load the functions, one module a step: together they take a tenth of a second, at the first use of any."""
     package = import_module(__package__)
-    for module in iter_modules(package.__path__):
-        import_module(f"{__package__}.{module.name}")
+    for module in walk_packages(package.__path__, f"{__package__}."):
+        import_module(module.name)
         yield
 
 
 @cache
-def _load() -> None:
+def load() -> None:
+    """Load all functions, unless that is done."""
     for _ in load_in_steps():
         pass
 
 
 def _find(proc: ProcRow) -> _Registered | None:
-    _load()
+    load()
     found = _registered.get(signature(proc))
     if found is None and proc.prosrc and proc.prolang in ("internal", "c"):
         found = _registered.get(proc.prosrc)
@@ -104,10 +109,10 @@ def implementation(
     return Implementation(call, found.context)
 
 
-def module_of(proc: ProcRow) -> str:
-    """The name of the module that implements a function; empty when none does."""
+def needs_leader(proc: ProcRow) -> bool:
+    """Whether only the leading node can call the function."""
     found = _find(proc)
-    return "" if found is None else found.call.__module__.rpartition(".")[2]
+    return found is not None and found.needs_leader
 
 
 def is_implemented(proc: ProcRow) -> bool:
@@ -117,5 +122,5 @@ def is_implemented(proc: ProcRow) -> bool:
 
 def implemented_keys() -> frozenset[str]:
     """Every registered key, for coverage reports and tests."""
-    _load()
+    load()
     return frozenset(_registered)

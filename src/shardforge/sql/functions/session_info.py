@@ -16,7 +16,7 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array
 
 
-@implements("currtid_byrelname", context=True)
+@implements("currtid_byrelname", context=True, needs_leader=True)
 def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None, name: str = "") -> Any:
     """A part of the key of the row that a cursor stands on: see `bind.current_of`. Raises: 34000, 24000."""
     if place is None:
@@ -27,21 +27,23 @@ def current_key(context: EvalContext, cursor: str, table: int, place: int | None
     return found.places.key_of(cursor, table, place, name)
 
 
-@implements("PG_char_to_encoding")
+@implements("PG_char_to_encoding", needs_leader=True)
 def encoding_number(name: str) -> int:
     """An encoding's number, -1 for an unknown one."""
     found = encodings.encoding_named(name)
     return -1 if found is None else encodings.NAMES.index(found)
 
 
-@implements("PG_encoding_to_char")
+@implements("PG_encoding_to_char", needs_leader=True)
 def encoding_name(number: int) -> str:
     """An encoding's name, empty for an unknown one."""
     return encodings.NAMES[number] if 0 <= number < len(encodings.NAMES) else ""
 
 
-implements("getdatabaseencoding")(lambda: "UTF8")
-implements("pg_client_encoding", context=True)(lambda context: context.settings.show("client_encoding"))
+implements("getdatabaseencoding", needs_leader=True)(lambda: "UTF8")
+implements("pg_client_encoding", context=True, needs_leader=True)(
+    lambda context: context.settings.show("client_encoding")
+)
 
 
 # ---------------------------------------------------------------- settings
@@ -62,7 +64,7 @@ def current_setting_missing_ok(context: Any, name: str, missing_ok: bool) -> str
     return str(context.settings.show(name))
 
 
-@implements("set_config_by_name", context=True)
+@implements("set_config_by_name", context=True, needs_leader=True)
 def set_config(context: Any, name: str | None, value: str | None, local: bool | None) -> str:
     """SET as a function; the new value."""
     if name is None:
@@ -86,30 +88,30 @@ implements("current_user", context=True)(lambda context: context.settings.user)
 implements("session_user", context=True)(lambda context: context.settings.session_user)
 implements("current_database", context=True)(lambda context: context.session.database)
 implements("pg_backend_pid", context=True)(lambda context: context.session.process_id)
-implements("current_query", context=True)(lambda context: context.session.query)
+implements("current_query", context=True, needs_leader=True)(lambda context: context.session.query)
 
 
-@implements("current_schema", context=True)
+@implements("current_schema", context=True, needs_leader=True)
 def current_schema(context: EvalContext) -> str | None:
     """The first schema of the search path that exists."""
     schemas = context.catalog.current_schemas(False)
     return schemas[0] if schemas else None
 
 
-@implements("current_schemas", context=True)
+@implements("current_schemas", context=True, needs_leader=True)
 def current_schemas(context: EvalContext, implicit: bool) -> Any:
     """The schemas searched, with pg_catalog when `implicit`."""
     return Array(context.catalog.current_schemas(implicit))
 
 
-@implements("pg_my_temp_schema", context=True)
+@implements("pg_my_temp_schema", context=True, needs_leader=True)
 def pg_my_temp_schema(context: EvalContext) -> int:
     """The session's temporary schema; 0 while it has none."""
     own = context.session.process_id
     return next((int(s.id) for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
 
 
-@implements("pg_is_other_temp_schema", context=True)
+@implements("pg_is_other_temp_schema", context=True, needs_leader=True)
 def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
     """Whether it is the temporary schema of another session."""
     schema = context.catalog.snapshot.schema_by_id(oid)
@@ -134,7 +136,7 @@ def _check_interrupts(session: Any, pid: int, verb: str, what: str) -> None:
         )
 
 
-@implements("pg_cancel_backend", context=True)
+@implements("pg_cancel_backend", context=True, needs_leader=True)
 def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
     """Cancel a session's statement."""
     _check_interrupts(context.session, pid, "cancel", "query")
@@ -143,7 +145,7 @@ def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
     return bool(context.session.instance.interrupt(pid, terminate=False))
 
 
-@implements("pg_terminate_backend", context=True)
+@implements("pg_terminate_backend", context=True, needs_leader=True)
 def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> bool:
     """End a session; waiting for its end is not offered, so a timeout must be 0."""
     _check_interrupts(context.session, pid, "terminate", "process")
@@ -155,25 +157,25 @@ def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> boo
     return ended
 
 
-@implements("pg_blocking_pids", context=True)
+@implements("pg_blocking_pids", context=True, needs_leader=True)
 def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
     """The sessions that one waits for."""
     return Array(context.session.instance.blocking_pids(pid))
 
 
-@implements("pg_safe_snapshot_blocking_pids")
+@implements("pg_safe_snapshot_blocking_pids", needs_leader=True)
 def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
     """Nobody: every snapshot is a safe one."""
     return Array(())
 
 
-@implements("pg_isolation_test_session_is_blocked", context=True)
+@implements("pg_isolation_test_session_is_blocked", context=True, needs_leader=True)
 def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others: Array) -> bool:
     """Whether a session waits for one of others."""
     return not set(context.session.instance.blocking_pids(pid)).isdisjoint(others.elements)
 
 
-@implements("pg_postmaster_start_time", "pg_conf_load_time", context=True)
+@implements("pg_postmaster_start_time", "pg_conf_load_time", context=True, needs_leader=True)
 def pg_postmaster_start_time(context: EvalContext) -> int:
     """When this node started."""
     return int(context.session.instance.started_us) - UNIX_EPOCH_TO_2000_US
@@ -182,26 +184,26 @@ def pg_postmaster_start_time(context: EvalContext) -> int:
 # ---------------------------------------------------------------- LISTEN and NOTIFY
 
 
-@implements("pg_notify", context=True)
+@implements("pg_notify", context=True, needs_leader=True)
 def pg_notify(context: EvalContext, channel: str | None, payload: str | None) -> str:
     """NOTIFY as a function. Raises: 22023, 54000."""
     context.session.channels.notify(channel or "", payload or "")
     return ""
 
 
-@implements("pg_listening_channels", context=True)
+@implements("pg_listening_channels", context=True, needs_leader=True)
 def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
     """What the session listens to."""
     return tuple(context.session.channels.listening)
 
 
-@implements("pg_notification_queue_usage", context=True)
+@implements("pg_notification_queue_usage", context=True, needs_leader=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
     """How full the fullest inbox is, from 0 to 1."""
     return float(context.session.instance.channels.usage())
 
 
-@implements("pg_last_xact_replay_timestamp", context=True)
+@implements("pg_last_xact_replay_timestamp", context=True, needs_leader=True)
 def last_replayed(context: EvalContext) -> int | None:
     """What a follower reads as of; NULL elsewhere."""
     follower = context.session.instance.follower
@@ -210,9 +212,11 @@ def last_replayed(context: EvalContext) -> int | None:
 
 # ---------------------------------------------------------------- what is constant here
 
-implements("pg_jit_available")(lambda: False)
-implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.reads_past))
-implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
-implements("inet_client_port", "inet_server_port", "inet_server_addr")(lambda: None)
-implements("inet_client_addr", context=True)(lambda context: client_address(context.session.client))
-implements("pg_tablespace_location")(lambda oid: "")
+implements("pg_jit_available", needs_leader=True)(lambda: False)
+implements("pg_is_in_recovery", context=True, needs_leader=True)(
+    lambda context: bool(context.session.instance.reads_past)
+)
+implements("pg_trigger_depth", context=True, needs_leader=True)(lambda context: context.session.routines.trigger_depth)
+implements("inet_client_port", "inet_server_port", "inet_server_addr", needs_leader=True)(lambda: None)
+implements("inet_client_addr", context=True, needs_leader=True)(lambda context: client_address(context.session.client))
+implements("pg_tablespace_location", needs_leader=True)(lambda oid: "")

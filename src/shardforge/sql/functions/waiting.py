@@ -132,7 +132,7 @@ async def waited(evaluate: Callable[[], T], context: EvalContext) -> T:
         steps.end()
 
 
-@implements("pg_sleep", context=True)
+@implements("pg_sleep", context=True, needs_leader=True)
 def pg_sleep(context: EvalContext, seconds: float) -> str:
     """Return after so many seconds; at once for what is not above zero."""
 
@@ -149,7 +149,7 @@ async def _sleep(context: EvalContext, seconds: float) -> None:
     context.steps.done("")
 
 
-@implements("pg_sleep_for(interval)", context=True)
+@implements("pg_sleep_for(interval)", context=True, needs_leader=True)
 def pg_sleep_for(context: EvalContext, span: Interval) -> str:
     """Return after an interval, by the calendar from now on."""
     from shardforge.sql.functions.datetime_arithmetic import timestamptz_pl_interval
@@ -157,7 +157,7 @@ def pg_sleep_for(context: EvalContext, span: Interval) -> str:
     return pg_sleep_until(context, timestamptz_pl_interval(context, context.clock_us(), span))
 
 
-@implements("pg_sleep_until(timestamp with time zone)", context=True)
+@implements("pg_sleep_until(timestamp with time zone)", context=True, needs_leader=True)
 def pg_sleep_until(context: EvalContext, until: int) -> str:
     """Return at a moment."""
     return pg_sleep(context, (until - context.clock_us()) / 1e6)

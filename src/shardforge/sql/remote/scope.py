@@ -12,7 +12,7 @@ from typing import Any, Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.functions.registry import module_of
+from shardforge.sql.functions.registry import needs_leader
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import FUNCTION_ROWS
 from shardforge.sql.session.prepared import Prepared
@@ -24,30 +24,8 @@ LOOKUPS_MAX: Final = 4
 """So often a statement may look into a table for rows of another one: each time is a message."""
 INSERTED_MAX: Final = 10
 
-_AT_LEADER: Final = frozenset(
-    {
-        "advisory",
-        "catalog_facts",
-        "catalog_info",
-        "information_schema",
-        "large_objects",
-        "privileges",
-        "proc_info",
-        "session_info",
-        "sampling",
-        "system_columns",
-        "tablefunc",
-        "textsearch_queries",
-        "waiting",
-    }
-)
-"""Modules of functions that ask the session, or wait."""
-_HERE: Final = frozenset(
-    {"nextval", "current_user", "session_user", "current_database", "current_setting", "pg_backend_pid", "version"}
-)
-"""Functions of those modules whose answer is known here."""
 _SEEDED: Final = frozenset({"setseed", "random"})
-"""Functions of other modules that share the session's generator, as those of `sampling` do."""
+"""Functions that share the session's generator of random numbers, which the leading node has."""
 _NEVER: Final = (nodes.VirtualTableScan, nodes.With, nodes.CteScan, nodes.ProjectSet, tree.RowFact, tree.Subquery)
 
 
@@ -124,7 +102,7 @@ def known_here(proc: int, name: str) -> bool:
     row = pgdata.proc_by_oid(proc)
     if row is None or row.proname in _SEEDED:
         return False
-    return row.proname in _HERE or module_of(row) not in _AT_LEADER
+    return not needs_leader(row)
 
 
 def _changes_here(change: nodes.TableChange) -> bool:
