@@ -27,6 +27,8 @@ LONG_SECONDS = 10 * (alarm.LOOK_SECONDS + alarm.GRACE_SECONDS)
 
 def module(name):
     names = {"__name__": f"shardforge.{name}"}
+    if name == "sql.ddl.excepted":
+        names["INTERRUPTIBLE"] = False
     exec(SOURCE, names)
     return names
 
@@ -59,7 +61,7 @@ async def test_such_a_loop_can_be_cancelled():
 
 @pytest.mark.parametrize(
     ("name", "way"),
-    [("txn.locks", "plain"), ("sql.ddl.files", "plain"), ("sql.plan.x", "unbroken"), ("sql.plan.x", "import")],
+    [("txn.locks", "plain"), ("sql.ddl.excepted", "plain"), ("sql.plan.x", "unbroken"), ("sql.plan.x", "import")],
 )
 async def test_nobody_runs_amid_what_relies_on_that(name, way):
     until, endless = thread_time() + LONG_SECONDS, module(name)["endless"]

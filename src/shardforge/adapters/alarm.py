@@ -2,7 +2,7 @@
 
 Whoever reads a statement, binds, plans or executes it goes over lists that are as long as the client likes, in more
 places than anybody can find. So a timer looks at paced work now and then, and lets it breathe where it is.
-It does so only in modules that share nothing half changed, and only at the start of a function or the end of a loop:
+It does so only in modules that say INTERRUPTIBLE, and only at the start of a function or the end of a loop:
 anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
 """
 
@@ -14,7 +14,7 @@ from dis import opname
 from functools import partial
 from time import perf_counter, thread_time
 from types import FrameType
-from typing import Final
+from typing import Any, Final
 
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 
@@ -25,42 +25,25 @@ RETRY_SECONDS: Final = 0.0001
 GRACE_SECONDS: Final = 0.001
 """Processor time that late work still gets. A process that had to wait for a core is late too, and will breathe."""
 
-_MODULES: Final = tuple(
-    f"shardforge.sql.{name}"
-    for name in (
-        "bind",
-        "catalog.keyspace",
-        "ddl",  # what it shares, it has locked before
-        "execute",  # any expression may breathe, so it relies on its locks alone
-        "parse",
-        "plan",
-        "routines.compilation",
-        "routines.parser",
-        "routines.reader",
-        "routines.variables",
-        "session.explain",
-        "session.same_meaning",
-        "stored",
-        "virtual",
-    )
-)
-"""Beginnings of the names of modules that work on their statement and on a snapshot of the catalog."""
-_EXCEPTED: Final = frozenset(
-    f"shardforge.sql.{name}"
-    for name in (
-        *("ddl.bulk", "ddl.files"),  # they rely on the map of shards staying as it is until they wait
-        *("execute.fewrows", "execute.onerow", "execute.point"),  # they read what is newest, without a snapshot
-        *("execute.spill", "execute.usage", "virtual.base"),  # all sessions share these
-    )
-)
 _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
 """Functions in which nothing stops: an import holds a lock, and the others clean up."""
 
 
+def is_interruptible(names: dict[str, Any]) -> bool:
+    """What the module with these globals says in INTERRUPTIBLE, or else the nearest package around it."""
+    package = names.get("__name__", "")
+    while "INTERRUPTIBLE" not in names:
+        package = package.rpartition(".")[0]
+        if package not in sys.modules:
+            return False
+        names = vars(sys.modules[package])
+    return bool(names["INTERRUPTIBLE"])
+
+
 def may_stop(frame: FrameType) -> bool:
     """Whether others may run, or a cancellation may be raised, where the frame is."""
-    module, step = frame.f_globals.get("__name__", ""), opname[frame.f_code.co_code[frame.f_lasti]]
-    if not module.startswith(_MODULES) or module in _EXCEPTED or (step != "RESUME" and "JUMP_BACKWARD" not in step):
+    step = opname[frame.f_code.co_code[frame.f_lasti]]
+    if not is_interruptible(frame.f_globals) or (step != "RESUME" and "JUMP_BACKWARD" not in step):
         return False
     if sys.exception() is not None:  # a cancellation would keep it from cleaning up
         return False

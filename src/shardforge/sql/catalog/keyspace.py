@@ -27,6 +27,8 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.storedtypes import kind_of
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 Span: TypeAlias = tuple[bytes, bytes]
 Values: TypeAlias = Sequence[Any]
 

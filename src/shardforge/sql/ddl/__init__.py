@@ -14,4 +14,6 @@ from shardforge.sql.ddl.dispatch import create_table_for_query, execute_ddl
 from shardforge.sql.ddl.large_objects import remove_large_object_comment
 from shardforge.sql.ddl.truncate import empty_at_commit
 
+INTERRUPTIBLE = True  # the alarm may stop it: it has locked what it shares
+
 __all__ = ["DdlContext", "create_table_for_query", "empty_at_commit", "execute_ddl", "remove_large_object_comment"]

@@ -25,6 +25,8 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 from shardforge.txn.ingest import ingest
 from shardforge.txn.internal import transact
 
+INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
+
 BATCH: Final = 2000
 
 

@@ -27,6 +27,8 @@ from shardforge.txn.participant import Participant
 from shardforge.txn.pieces import RefusedError
 from shardforge.txn.reads import wait_for
 
+INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
+
 ROWS_MIN: Final = 20_000
 """Fewer are written one by one sooner than a worker has begun."""
 ROWS_A_WORKER: Final = 200_000

@@ -26,6 +26,8 @@ from shardforge.sql.execute.sorting import sorter
 from shardforge.sql.plan import nodes
 from shardforge.turns import DeclinedError, tried
 
+INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+
 ROWS_MAX: Final = 100
 SPANS_MAX: Final = 4
 LEFT_OUT: Final = 50

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.scans import TableScanOperator
     from shardforge.sql.execute.target import Target
 
+INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+
 
 class OneRow(ABC):
     """A change of one row."""

@@ -22,6 +22,8 @@ from shardforge.sql.execute.usage import Usage
 from shardforge.sql.plan import nodes
 from shardforge.storage.newest_cache import Entry
 
+INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+
 
 class Newest(Protocol):
     """What is read without waiting: a transaction, or what is committed now."""

@@ -16,6 +16,8 @@ from shardforge.errors import QueryError
 from shardforge.storage.files import OsFiles, failure
 from shardforge.turns import on_thread
 
+INTERRUPTIBLE = False  # all sessions share its state
+
 WRITE_BYTES: Final = 512 * 1024
 """Smaller pieces are written together: each write goes to a thread, as a full or slow disk may hold it up."""
 

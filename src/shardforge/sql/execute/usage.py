@@ -5,6 +5,8 @@ As in PostgreSQL, changes of transactions that were rolled back count too.
 
 from __future__ import annotations
 
+INTERRUPTIBLE = False  # all sessions share its state
+
 
 class Counts:
     """Of one table or index. A table's scans are those of all of it, an index's those that it narrows."""

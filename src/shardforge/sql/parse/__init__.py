@@ -18,6 +18,8 @@ from shardforge.sql.parse.statements import (
     parse_type_name,
 )
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 __all__ = [
     "Literal",
     "Node",

@@ -2,4 +2,6 @@
 
 from shardforge.sql.plan.planner import Plan, plan
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 __all__ = ["Plan", "plan"]

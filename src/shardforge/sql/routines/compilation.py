@@ -31,6 +31,8 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.storedtypes import is_composite
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 _CURRENT_OF: Final = re.compile(r"\bcurrent\s+of\b", re.IGNORECASE)
 
 

@@ -16,6 +16,8 @@ from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.types import oids
 from shardforge.turns import breathe
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 PREFERRED: Final = {"use_column": "column", "use_variable": "variable"}
 """The values of `variable_conflict`, as `bind.environment.Variables` has them."""
 _LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")

@@ -19,6 +19,8 @@ from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
 from shardforge.turns import breathe
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 TypeOf: TypeAlias = Callable[[str, Names], WrittenType]
 """The meaning of a type as a declaration writes it, `%TYPE` and `%ROWTYPE` included."""
 

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.expressions import Function
     from shardforge.sql.routines.syntax import Fragment
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 Fields: TypeAlias = tuple[tuple[str, int, int], ...]
 Shape: TypeAlias = tuple[tuple[str, ...], tuple[int, ...]]
 """Names and types of the fields that a record has."""

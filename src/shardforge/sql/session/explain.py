@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from shardforge.sql.session.prepared import Prepared
     from shardforge.sql.session.session import Session
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 Node = dict[str, Any]
 _OPTIONS = {
     "analyze",

@@ -13,6 +13,8 @@ from xml.sax.saxutils import escape
 
 from shardforge.sql.types import oids
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 Properties = dict[str, Any]
 
 _NODE: Final = re.compile(

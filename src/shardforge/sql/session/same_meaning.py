@@ -17,6 +17,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types.registry import coercion
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 
 @dataclass(slots=True)
 class Comparison:

@@ -7,3 +7,5 @@ definitions   constraints, indexes and defaults as `pg_get_constraintdef` and it
 printer       views, rules, policies and bodies of routines as `pg_get_viewdef` and its kin show them
 chosen_names  names for indexes and constraints that were given none
 """
+
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog

@@ -10,6 +10,8 @@ from importlib import import_module
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.virtual.base import all_tables
 
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
 _MODULES = (
     "activity",
     "built_in",

@@ -16,6 +16,8 @@ from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.shown import Reader
 
+INTERRUPTIBLE = False  # all sessions share its state
+
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
 
