@@ -30,10 +30,11 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "copies keys keytables telemetry turns",
+    "": "keys telemetry",
     "adapters": "blocking clock pacing",
     "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
+    "scheduler": "keytables sliced yielding",
     "server": "begun formats sessions statement_log steps",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (

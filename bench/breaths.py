@@ -3,8 +3,8 @@
     python -m bench.breaths [--megabytes 50] [--seconds 2] [--shown 25] [--only WORD,WORD]
 
 Each is called in this process, once for each argument and each kind of large value. A turn is the processor time
-between two breaths (`shardforge.turns`), and freeing the result counts. Turns of more than `--shown` ms are printed,
-with the breath that ended them. A call that has had `--seconds` is given up, as a client would cancel it.
+between two breaths (`shardforge.scheduler.yielding`), and freeing the result counts. Turns of more than `--shown` ms
+are printed, with the breath that ended them. A call that has had `--seconds` is given up, as a client would cancel it.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from pathlib import Path
 from time import thread_time
 from typing import Any, TypeVar
 
-from shardforge import turns
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.scheduler import yielding
 from shardforge.sql import pgdata
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.functions.context import EvalContext
@@ -104,7 +104,7 @@ class GivenUpError(BaseException):
     """A call has had its time."""
 
 
-class Stopwatch(turns.Pacer):
+class Stopwatch(yielding.Pacer):
     """Finds the longest turn of a call."""
 
     def __init__(self, seconds: float) -> None:
@@ -135,11 +135,11 @@ class Stopwatch(turns.Pacer):
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.on_thread`."""
         self.breathe()
-        turns.use(turns.Pacer())
+        yielding.use(yielding.Pacer())
         try:
             return function(*args)
         finally:
-            turns.use(self)
+            yielding.use(self)
             self._began = thread_time()
 
     def bury(self, rows: list[Any], weight: int) -> None:
@@ -157,7 +157,7 @@ def _callers() -> str:
     while frame is not None and len(places) < 4:
         if (name := Path(frame.f_code.co_filename).name) == "breaths.py" and frame.f_code.co_name == "longest_turn":
             break
-        if name not in ("turns.py", "chunks.py", "breaths.py"):
+        if name not in ("scheduler/yielding.py", "chunks.py", "breaths.py"):
             places.append(f"{name}:{frame.f_lineno}")
         frame = frame.f_back
     return " < ".join(places) or "at its end"
@@ -166,7 +166,7 @@ def _callers() -> str:
 def longest_turn(call: Callable[[], Any], seconds: float) -> tuple[float, str]:
     """Seconds, and where the turn ended."""
     watch = Stopwatch(seconds)
-    turns.use(watch)
+    yielding.use(watch)
     ended = ""
     try:
         call()
@@ -175,7 +175,7 @@ def longest_turn(call: Callable[[], Any], seconds: float) -> tuple[float, str]:
     except Exception as error:  # noqa: BLE001 - how long an error takes counts too
         ended = f" ({getattr(error, 'sqlstate', type(error).__name__)})"
     watch.lap()
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
     return watch.longest, watch.where + ended
 
 
@@ -251,8 +251,8 @@ class Cases:
         def call() -> None:
             answer = found.call(*values)
             for number, _ in enumerate(answer if proc.proretset else ()):
-                if number % turns.ROWS == 0:  # as the executor does
-                    turns.breathe()
+                if number % yielding.ROWS == 0:  # as the executor does
+                    yielding.breathe()
 
         return call
 

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from shardforge import turns
+from shardforge.scheduler import yielding
 
 T = TypeVar("T")
-_SOURCE = str(Path(turns.__file__).parent)
+_SOURCE = str(Path(yielding.__file__).parent)
 
 
-class Counting(turns.Pacer):
+class Counting(yielding.Pacer):
     """Counts what would give others a turn."""
 
     breaths = 0
@@ -29,7 +29,7 @@ class Counting(turns.Pacer):
         return function(*args)
 
 
-class _Lines(turns.Pacer):
+class _Lines(yielding.Pacer):
     """Counts how often each line of Python runs between two breaths, or two turns of the event loop."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class _Lines(turns.Pacer):
             self.breathe()
 
     def calls(self, frame: Any, event: str, arg: Any) -> Any:
-        return None if frame.f_code.co_filename in (__file__, turns.__file__) else self._runs
+        return None if frame.f_code.co_filename in (__file__, yielding.__file__) else self._runs
 
     def _runs(self, frame: Any, event: str, arg: Any) -> None:
         if event == "line":
@@ -65,7 +65,7 @@ class _Lines(turns.Pacer):
 async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
     """The lines that the work runs once, twice or more often for each of its rows, all in one turn."""
     lines, before = _Lines(), sys.gettrace()
-    turns.use(lines)
+    yielding.use(lines)
     sys.settrace(lines.calls)
     try:
         working = asyncio.ensure_future(work)
@@ -75,6 +75,6 @@ async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
         working.result()
     finally:
         sys.settrace(before)
-        turns.use(turns.Pacer())
+        yielding.use(yielding.Pacer())
     found = [place for place, count in lines.most.items() if count >= rows and count % rows < 16]
     return [f"{Path(file).parent.name}/{Path(file).name}:{line}" for file, line in found if file.startswith(_SOURCE)]

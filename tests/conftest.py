@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from shardforge import turns
+from shardforge.scheduler import yielding
 from shardforge.telemetry import COMPILED
 from tests.breaths import Counting
 from tests.peers import run
@@ -52,6 +52,6 @@ def pacer() -> Iterator[Counting]:
     if COMPILED:
         pytest.skip("no class of a test derives from a compiled one")
     found = Counting()
-    turns.use(found)
+    yielding.use(found)
     yield found
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())

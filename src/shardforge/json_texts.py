@@ -6,14 +6,14 @@ import json
 from json.encoder import encode_basestring
 from typing import Any
 
-from shardforge import copies
-from shardforge.copies import STRETCH
-from shardforge.turns import parts
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import parts
 
 
 def json_string(text: str) -> str:
     """A text as a JSON string."""
-    return encode_basestring(text) if len(text) <= STRETCH else copies.quoted(text, encode_basestring)
+    return encode_basestring(text) if len(text) <= STRETCH else sliced.quoted(text, encode_basestring)
 
 
 def pairs_text(pairs: Any) -> str:
@@ -21,11 +21,11 @@ def pairs_text(pairs: Any) -> str:
     texts: list[str] = []
     for part in parts(pairs):
         some = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]
-        texts.append(copies.enclosed("", some, ", ", ""))
-    return copies.enclosed("[", texts, ", ", "]")
+        texts.append(sliced.enclosed("", some, ", ", ""))
+    return sliced.enclosed("[", texts, ", ", "]")
 
 
 def lexemes_text(vector: Any, comma: str = ", ") -> str:
     """A tsvector as JSON: the order of this text is that of the values."""
     texts = [json.dumps(tuple(part), ensure_ascii=False, separators=(comma, ":"))[1:-1] for part in parts(vector)]
-    return copies.enclosed("[", texts, comma, "]")
+    return sliced.enclosed("[", texts, comma, "]")

@@ -30,13 +30,13 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
-from shardforge.copies import PIECE
 from shardforge.errors import unsupported
 from shardforge.json_texts import lexemes_text, pairs_text
 from shardforge.letters import folded
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import PIECE
+from shardforge.scheduler.yielding import ROWS, breathe, parts
 from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import ROWS, breathe, parts
 
 Encode = Callable[[Any], bytes]
 KeyEncoder = Callable[[Sequence[Any]], bytes]
@@ -107,7 +107,7 @@ def _numeric(value: Decimal) -> bytes:
 def _bytes(value: bytes) -> bytes:
     """Zero bytes escaped, so that the terminator is below every continuation."""
     if len(value) > PIECE:
-        return copies.joined([*[_escaped(piece) for piece in copies.slices(value, PIECE)], b"\x00\x00"])
+        return sliced.joined([*[_escaped(piece) for piece in sliced.slices(value, PIECE)], b"\x00\x00"])
     return _escaped(value) + b"\x00\x00"
 
 
@@ -117,7 +117,7 @@ def _escaped(value: bytes) -> bytes:
 
 def _text(value: str) -> bytes:
     if len(value) > PIECE:
-        return _bytes(copies.encoded(value))
+        return _bytes(sliced.encoded(value))
     return value.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x00"
 
 
@@ -140,8 +140,8 @@ def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
         pieces.extend(items)
     else:
         left = iter(items)
-        pieces.extend([copies.joined(list(islice(left, len(part)))) for part in parts(range(count))])
-    return copies.joined(pieces)
+        pieces.extend([sliced.joined(list(islice(left, len(part)))) for part in parts(range(count))])
+    return sliced.joined(pieces)
 
 
 def _json_part(tree: Any) -> bytes:
@@ -312,7 +312,7 @@ def _array_payload(element: Encode) -> Encode:
         parts = [_all(b"", len(value.elements), map(marked, value.elements)), _END, bytes((len(value.dims),))]
         parts.extend(_pack_u32(size) for size in value.dims)
         parts.extend(_pack_u32(bound + 0x8000_0000) for bound in value.lower)
-        return copies.joined(parts)
+        return sliced.joined(parts)
 
     return encode
 
@@ -398,13 +398,13 @@ def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
 
 
 def _marked(payload: bytes) -> bytes:
-    return _VALUE + payload if len(payload) <= PIECE else copies.joined([_VALUE, payload])
+    return _VALUE + payload if len(payload) <= PIECE else sliced.joined([_VALUE, payload])
 
 
 def _complement(payload: bytes) -> bytes:
     if len(payload) <= PIECE:
         return payload.translate(_COMPLEMENT)
-    return copies.joined([_complement(piece) for piece in copies.slices(payload, PIECE)])
+    return sliced.joined([_complement(piece) for piece in sliced.slices(payload, PIECE)])
 
 
 def encode_column(

@@ -16,7 +16,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Final, TypeAlias
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]
 """A set of characters: the first and last code point of each run, in order."""
@@ -128,22 +128,22 @@ def _translation(name: str, unchanged: str = "") -> array[int]:
 
 def lower(text: str) -> str:
     """Lower case, character by character."""
-    if len(text) > copies.STRETCH:
-        return copies.changed(text, lower)
+    if len(text) > sliced.STRETCH:
+        return sliced.changed(text, lower)
     return text.lower() if text.isascii() else text.translate(_translation("to lower"))
 
 
 def upper(text: str) -> str:
     """Upper case, character by character."""
-    if len(text) > copies.STRETCH:
-        return copies.changed(text, upper)
+    if len(text) > sliced.STRETCH:
+        return sliced.changed(text, upper)
     return text.upper() if text.isascii() else text.translate(_translation("to upper"))
 
 
 def folded(text: str) -> str:
     """Lower case for what is stored: keys of citext, trigrams and lexemes. FROZEN: unlike `lower`, it keeps U+0130."""
-    if len(text) > copies.STRETCH:
-        return copies.changed(text, folded)
+    if len(text) > sliced.STRETCH:
+        return sliced.changed(text, folded)
     return text.lower() if text.isascii() else text.translate(_translation("to lower", _DOTTED_I))
 
 
@@ -166,4 +166,4 @@ def without_newer(text: str) -> str:
     """The text with `NEWER` for each character of a later Unicode, so that `\\w` is the same on every node."""
     if interpreter_agrees(text):
         return text
-    return copies.changed(text, lambda piece: _unassigned().sub(lambda run: NEWER * len(run[0]), piece))
+    return sliced.changed(text, lambda piece: _unassigned().sub(lambda run: NEWER * len(run[0]), piece))

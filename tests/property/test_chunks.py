@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, in_order, repeated
+from shardforge.scheduler.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, in_order, repeated
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 from shardforge.storage import valuecodec

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge import hashtables
-from shardforge.hashtables import KEYS_MAX, Divided, key_set, roomy
+from shardforge.scheduler import hashtables
+from shardforge.scheduler.hashtables import KEYS_MAX, Divided, key_set, roomy
 
 KEYS = st.integers(-50, 50) | st.none() | st.tuples(st.integers(0, 3), st.text("ab", max_size=2))
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shardforge import copies
 from shardforge.ids import INFINITY
 from shardforge.keys import key_encoder
+from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
@@ -36,11 +36,11 @@ Model = dict[tuple[bytes, int], bytes | None]
 SHARED = SharedMemory(1 << 20, 4 << 20)
 
 
-@pytest.fixture(scope="module", params=[copies.PIECE, 1], ids=["usual", "pieces"])
+@pytest.fixture(scope="module", params=[sliced.PIECE, 1], ids=["usual", "pieces"])
 def rocks(request: pytest.FixtureRequest) -> Iterator[RocksEngine]:
     """As "pieces", a value of two bytes is a large one."""
     with pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory() as folder:
-        patch.setattr(copies, "PIECE", request.param)
+        patch.setattr(sliced, "PIECE", request.param)
         engine = RocksEngine(Path(folder) / "data", SHARED)
         yield engine
         engine.close()

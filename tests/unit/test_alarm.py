@@ -10,8 +10,8 @@ from time import thread_time
 
 import pytest
 
-from shardforge import turns
 from shardforge.adapters import alarm, pacing
+from shardforge.scheduler import yielding
 from tests.inprocess import run, running_node, session_of
 
 SOURCE = """
@@ -36,23 +36,23 @@ def module(name):
 @pytest.fixture(autouse=True)
 def watched() -> Iterator[None]:
     pacer, before = pacing.ClockPacer(), signal.getsignal(signal.SIGALRM)
-    turns.use(pacer)
+    yielding.use(pacer)
     with alarm.Alarm(pacer):
         yield
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
     signal.signal(signal.SIGALRM, before)
 
 
 async def test_others_run_beside_a_loop_of_the_planner():
     others = []
-    working = asyncio.ensure_future(turns.in_turns(module("sql.plan.x")["endless"], lambda: len(others) > 50))
+    working = asyncio.ensure_future(yielding.in_turns(module("sql.plan.x")["endless"], lambda: len(others) > 50))
     while not working.done():
         others.append(await asyncio.sleep(0))
     working.result()
 
 
 async def test_such_a_loop_can_be_cancelled():
-    working = asyncio.ensure_future(turns.in_turns(module("sql.ddl.x")["endless"], bool))
+    working = asyncio.ensure_future(yielding.in_turns(module("sql.ddl.x")["endless"], bool))
     await asyncio.sleep(0)
     working.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -69,8 +69,12 @@ async def test_nobody_runs_amid_what_relies_on_that(name, way):
     def work():
         endless(lambda: thread_time() > until)
 
-    ways = {"plain": work, "unbroken": lambda: turns.unbroken(work), "import": lambda: exec("work()", {"work": work})}
-    working = asyncio.ensure_future(turns.in_turns(ways[way]))
+    ways = {
+        "plain": work,
+        "unbroken": lambda: yielding.unbroken(work),
+        "import": lambda: exec("work()", {"work": work}),
+    }
+    working = asyncio.ensure_future(yielding.in_turns(ways[way]))
     await asyncio.sleep(0)
     assert working.done()
 
@@ -84,7 +88,7 @@ async def test_nobody_runs_amid_cleaning_up():
         finally:
             module("sql.execute.x")["endless"](lambda: thread_time() > until)
 
-    working = asyncio.ensure_future(turns.in_turns(work))
+    working = asyncio.ensure_future(yielding.in_turns(work))
     await asyncio.sleep(0)
     assert isinstance(working.exception(), KeyError)
 
@@ -107,5 +111,5 @@ async def test_a_statement_that_is_stopped_at_every_place_has_its_result(monkeyp
         return await run(session, f"SELECT n FROM {name}_v")
 
     async with running_node() as node:
-        found = await asyncio.gather(*[turns.paced(work(session_of(node), f"t{n}")) for n in range(4)])
+        found = await asyncio.gather(*[yielding.paced(work(session_of(node), f"t{n}")) for n in range(4)])
     assert found == [[(sum(range(30)),)]] * 4

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge import turns
+from shardforge.scheduler import yielding
 from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
@@ -31,7 +31,7 @@ async def test_wide_rows_on_their_way_to_a_client_that_reads_fast(pacer: Countin
     async with running_node(TRUSTING) as node, await Wire.connect(node) as client:
         breaths = []
         for outputs in ("count(*)", "*"):
-            with patch.object(output, "breathe", wraps=turns.breathe) as breathed:
+            with patch.object(output, "breathe", wraps=yielding.breathe) as breathed:
                 await client.ask(query(f"SELECT {outputs} FROM (SELECT {wide} FROM generate_series(1, 60) g) x"))
             breaths.append(breathed.call_count)
     assert breaths[0] == 0
@@ -42,7 +42,7 @@ def test_a_portion_of_a_scan(pacer: Counting) -> None:
     rows = iter([(b"%d" % number, b"") for number in range(COUNT)])
     found, more = mvcc.portion(rows, COUNT)
     assert (len(found), more) == (COUNT, True)
-    assert pacer.breaths >= COUNT // turns.ROWS
+    assert pacer.breaths >= COUNT // yielding.ROWS
 
 
 def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> None:
@@ -51,13 +51,13 @@ def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> N
     rows: list[Any] = [(Decimal(number % 7) or None,) for number in range(COUNT)]
     sort(rows, None)
     assert rows == [(None,)] * rows.count((None,)) + sorted([row for row in rows if row != (None,)], reverse=True)
-    assert pacer.breaths >= 3 * COUNT // turns.ROWS
+    assert pacer.breaths >= 3 * COUNT // yielding.ROWS
 
 
 def test_what_compares_slowly_is_sorted_in_smaller_portions(pacer: Counting) -> None:
     order = order_of([Descending(number) for number in range(COUNT)])
     assert order == list(range(COUNT))[::-1]
-    assert pacer.breaths >= COUNT // SLOW_AT_ONCE + COUNT // turns.ROWS
+    assert pacer.breaths >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
 
 
 def test_a_long_condition_as_text(pacer: Counting) -> None:
@@ -74,7 +74,7 @@ def test_writes_that_have_become_intents_are_forgotten(pacer: Counting) -> None:
         writes.set(key, b"")
     writes.became_intents([(key, b"") for key in keys], keys)
     assert not writes.values
-    assert pacer.breaths >= COUNT // turns.ROWS
+    assert pacer.breaths >= COUNT // yielding.ROWS
 
 
 def test_the_pattern_of_text_search_is_made_on_a_thread(pacer: Counting, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from shardforge import turns
 from shardforge.adapters import pacing
+from shardforge.scheduler import yielding
 from shardforge.sql.virtual.base import all_tables
 from tests.breaths import Counting
 from tests.inprocess import run, run_script, running_node, session_of
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in th
 @pytest.fixture(autouse=True)
 def no_pacer_is_left():
     yield
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
 
 
 @pytest.mark.parametrize("table", ["pg_proc", "pg_timezone_names", "pg_depend", "information_schema.routines"])
@@ -26,7 +26,7 @@ async def test_each_row_is_followed_by_a_breath(table):
     async with running_node() as node:
         session = session_of(node)
         await run(session, "CREATE TABLE t (id serial PRIMARY KEY)")
-        turns.use(pacer := Counting())
+        yielding.use(pacer := Counting())
         [(count,)] = await run(session, f"SELECT count(*) FROM {table}")
     assert pacer.breaths >= count > 0
 
@@ -39,13 +39,13 @@ async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(mo
         await run_script(holder, "; ".join(f"CREATE TABLE t{n} (id int PRIMARY KEY)" for n in range(6)))
         await run_script(holder, "BEGIN; INSERT INTO t0 VALUES (0); LOCK t1, t2 IN SHARE MODE")
         await run(holder, "SELECT pg_advisory_lock(0)")
-        turns.use(pacing.ClockPacer())
+        yielding.use(pacing.ClockPacer())
 
         async def read():
             found = {view: await run(reader, f"SELECT FROM {view}") for view in views}
             return len(found["pg_locks"])
 
-        reading = asyncio.ensure_future(turns.paced(read()))
+        reading = asyncio.ensure_future(yielding.paced(read()))
         while not reading.done():
             other = session_of(node)
             await run_script(other, "BEGIN; SELECT FROM t1, t3; INSERT INTO t4 VALUES (1); SELECT pg_advisory_lock(1)")

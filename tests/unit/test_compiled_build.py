@@ -23,8 +23,8 @@ import msgspec
 import pytest
 
 import shardforge
-from shardforge import copies
 from shardforge.adapters.clock import SystemClock
+from shardforge.scheduler import sliced
 from shardforge.storage.rowcodec import RowCodec
 from shardforge.telemetry import COMPILED
 from tests.inprocess import run, running_node, session_of
@@ -94,11 +94,13 @@ def waits(statements: list[ast.stmt]) -> bool:
 def test_compiled_modules_wait_for_nothing_while_they_handle_an_exception() -> None:
     """By mypyc all coroutines share what is handled: one raises the exception of another, or none, and Python ends."""
     for place, node in nodes()[ast.Try]:
-        assert not waits(node.finalbody), f"{place}: shardforge.endings.followed_by waits after work"
+        assert not waits(node.finalbody), f"{place}: shardforge.scheduler.cleanup.followed_by waits after work"
         for handler in node.handlers:
-            assert not waits(handler.body), f"{place}: wait behind the handler, or by shardforge.endings.undone_by"
+            assert not waits(handler.body), (
+                f"{place}: wait behind the handler, or by shardforge.scheduler.cleanup.undone_by"
+            )
     for place, _ in nodes()[ast.AsyncWith]:
-        raise AssertionError(f"{place}: shardforge.endings.followed_by waits after work")
+        raise AssertionError(f"{place}: shardforge.scheduler.cleanup.followed_by waits after work")
 
 
 def test_compiled_modules_name_exceptions_of_two_types_differently() -> None:
@@ -186,13 +188,13 @@ def test_the_codec_of_a_plan_is_no_cycle(layouts: int) -> None:
 
 
 LONG_TEXTS = {
-    "grown": lambda text: copies.grown([text, text]),
-    "changed": lambda text: copies.changed(text, str.upper),
-    "quoted": lambda text: copies.quoted(text, repr),
-    "translated": lambda text: copies.translated(text, {120: 121}),
-    "backwards": copies.backwards,
-    "cut": lambda text: copies.cut(text, 1, len(text)),
-    "enclosed": lambda text: copies.enclosed("(", [text, "y"], text, ")"),
+    "grown": lambda text: sliced.grown([text, text]),
+    "changed": lambda text: sliced.changed(text, str.upper),
+    "quoted": lambda text: sliced.quoted(text, repr),
+    "translated": lambda text: sliced.translated(text, {120: 121}),
+    "backwards": sliced.backwards,
+    "cut": lambda text: sliced.cut(text, 1, len(text)),
+    "enclosed": lambda text: sliced.enclosed("(", [text, "y"], text, ")"),
 }
 
 
@@ -200,8 +202,10 @@ LONG_TEXTS = {
 @pytest.mark.parametrize("name", LONG_TEXTS)
 def test_a_long_text_grows_in_place(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is copied for each piece is there twice for a moment, and takes the square of its length."""
-    text = "x" * (16 * copies.PIECE)
-    monkeypatch.setattr("shardforge.text_moves._ROOM", len(LONG_TEXTS[name](text)))  # untouched room would count
+    text = "x" * (16 * sliced.PIECE)
+    monkeypatch.setattr(
+        "shardforge.scheduler.text_moves._ROOM", len(LONG_TEXTS[name](text))
+    )  # untouched room would count
     tracemalloc.start()
     try:
         made = LONG_TEXTS[name](text)

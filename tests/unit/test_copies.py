@@ -7,23 +7,23 @@ from itertools import permutations
 
 import pytest
 
-from shardforge import copies, text_moves
+from shardforge.scheduler import sliced, text_moves
 
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Values of a few bytes are large."""
-    monkeypatch.setattr(copies, "PIECE", 5)
-    monkeypatch.setattr(copies, "STRETCH", 3)
+    monkeypatch.setattr(sliced, "PIECE", 5)
+    monkeypatch.setattr(sliced, "STRETCH", 3)
 
 
 @pytest.mark.parametrize("text", ["", "abcde", "abcdefghijklm", "größer als alles", "日本語のテキスト", "a😀b😀c😀d😀"])
 def test_text_and_bytes_become_each_other(text: str) -> None:
     data = text.encode()
-    assert copies.encoded(text) == data
-    assert copies.decoded(data) == text
+    assert sliced.encoded(text) == data
+    assert sliced.decoded(data) == text
     for start in range(len(data)):
-        assert copies.part(data, start, len(data) - 1) == data[start:-1]
+        assert sliced.part(data, start, len(data) - 1) == data[start:-1]
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
     with pytest.raises(UnicodeDecodeError) as whole:
         data.decode()
     with pytest.raises(UnicodeDecodeError) as pieces:
-        copies.decoded(data)
+        sliced.decoded(data)
     assert pieces.value.args == whole.value.args
 
 
@@ -41,8 +41,8 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
 def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tuple[str, ...], monkeypatch) -> None:
     monkeypatch.setattr(text_moves, "_AT_ONCE", 2)
     monkeypatch.setattr(text_moves, "_ROOM", 3)
-    monkeypatch.setattr(copies, "LONG", 1)
-    made, whole = copies.grown(pieces), "".join(pieces)
+    monkeypatch.setattr(sliced, "LONG", 1)
+    made, whole = sliced.grown(pieces), "".join(pieces)
     assert (made, hash(made), sys.getsizeof(made)) == (whole, hash(whole), sys.getsizeof(whole))
     assert sys.getrefcount(made) == sys.getrefcount(whole)
 
@@ -50,36 +50,36 @@ def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tupl
 @pytest.mark.parametrize("letter", "aä日😀")
 def test_a_text_that_has_got_pages_of_its_own_is_the_same_as_any_other(letter: str) -> None:
     pieces = [letter * 60_000, "b" * 60_000] * 20
-    made, whole = copies.grown(pieces), "".join(pieces)
+    made, whole = sliced.grown(pieces), "".join(pieces)
     assert len(made) > text_moves.LONG
     assert (made == whole, hash(made), sys.getsizeof(made)) == (True, hash(whole), sys.getsizeof(whole))
 
 
 def test_characters_are_exchanged_in_all_pieces() -> None:
-    assert copies.translated("a\tb\tcdefgh\t", {9: "\\t"}) == "a\\tb\\tcdefgh\\t"
+    assert sliced.translated("a\tb\tcdefgh\t", {9: "\\t"}) == "a\\tb\\tcdefgh\\t"
 
 
 @pytest.mark.parametrize("separator", [",", ",,", "a,", "aba"])
 def test_texts_are_split_and_joined_in_portions(separator: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "SMALL", 6)
-    monkeypatch.setattr(copies, "TEXTS", 2)
+    monkeypatch.setattr(sliced, "SMALL", 6)
+    monkeypatch.setattr(sliced, "TEXTS", 2)
     for text in ("", ",", "a,b,,c,,,abababa,aba,ab", "abcdefghijklmnopq", "ababababababa,a,,"):
-        parts = [field for some in copies.fields(text, separator) for field in some]
+        parts = [field for some in sliced.fields(text, separator) for field in some]
         assert parts == text.split(separator)
-        assert copies.enclosed("{", parts, separator, "}") == "{" + text + "}"
+        assert sliced.enclosed("{", parts, separator, "}") == "{" + text + "}"
 
 
 @pytest.mark.parametrize("old", [",", ",,", "a,", "aba", "abababa,a"])
 def test_texts_are_replaced_across_the_edges_of_portions(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "SMALL", 3)
+    monkeypatch.setattr(sliced, "SMALL", 3)
     for shift in range(8):
         text = "x" * shift + "a,b,,c,,,abababa,aba,ababababababa,a,,"
-        assert copies.replaced(text, old, "<>") == text.replace(old, "<>")
+        assert sliced.replaced(text, old, "<>") == text.replace(old, "<>")
 
 
 def test_only_the_piece_at_the_edge_is_copied() -> None:
     pieces = [b"abc", b"defg", b"hij"]
-    first, rest = copies.divided(pieces, 5)
+    first, rest = sliced.divided(pieces, 5)
     assert (first, rest) == ([b"abc", b"de"], [b"fg", b"hij"])
     assert first[0] is pieces[0]
     assert rest[1] is pieces[2]

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.session.copy_fields import field_reader
 from shardforge.sql.session.copy_format import CopyFormat, LargeFieldError, header_writer, large_line, line_writer
 from shardforge.sql.session.copy_lines import LineReader
@@ -26,11 +26,11 @@ FORMS = (
 )
 
 
-@pytest.fixture(params=[copies.PIECE, 5], ids=["usual", "large"], autouse=True, scope="module")
+@pytest.fixture(params=[sliced.PIECE, 5], ids=["usual", "large"], autouse=True, scope="module")
 def piece(request: pytest.FixtureRequest) -> Iterator[None]:
     """Lines of a few characters are read as such, and as if they had many megabytes."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(copies, "PIECE", request.param)
+        patch.setattr(sliced, "PIECE", request.param)
         yield
 
 
@@ -62,7 +62,7 @@ def test_what_is_written_is_read_back(rows: list[list[str | None]], piece: int, 
         try:
             line = encode(write(row), form.encoding)
         except LargeFieldError:
-            assert any(len(field) > copies.PIECE for field in row if field is not None)
+            assert any(len(field) > sliced.PIECE for field in row if field is not None)
         else:
             assert line == b"".join(large_line(row, form))
         data += b"".join(large_line(row, form))

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies
 from shardforge.errors import DatabaseError
+from shardforge.scheduler import sliced
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, run_text, running_node, session_of
 
@@ -52,7 +52,7 @@ async def answer(session: Session, case: dict[str, Any], step: int) -> dict[str,
 def test_streams_are_read_as_postgresql_reads_them(step: int, large: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """`large`: as if each line had many megabytes."""
     if large:
-        monkeypatch.setattr(copies, "PIECE", 5)
+        monkeypatch.setattr(sliced, "PIECE", 5)
 
     async def differences() -> list[Any]:
         async with running_node() as node:

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 import asyncpg
 import pytest
 
-from shardforge import turns
 from shardforge.adapters import pacing
 from shardforge.node import Node
+from shardforge.scheduler import yielding
 from shardforge.sql.functions.waiting import SLEEP_SECONDS_MAX
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
@@ -152,9 +152,9 @@ async def test_others_go_on_and_it_is_interrupted() -> None:
 
 @pytest.fixture
 def turns_of_a_server():
-    turns.use(pacing.ClockPacer())
+    yielding.use(pacing.ClockPacer())
     yield
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ async def test_a_server_waits_anywhere_in_a_statement(turns_of_a_server, sql: st
         session = session_of(node)
         await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
         await run_sql(session, "CREATE SEQUENCE s")
-        assert await turns.paced(run_sql(session, sql)) == [(value,)]
+        assert await yielding.paced(run_sql(session, sql)) == [(value,)]
 
 
 async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(turns_of_a_server) -> None:
@@ -181,7 +181,7 @@ async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(t
         holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
         await run_sql(holder, "SELECT pg_advisory_lock(2)")
         locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
-        task = asyncio.create_task(turns.paced(run_sql(session, locking)))
+        task = asyncio.create_task(yielding.paced(run_sql(session, locking)))
         await until(lambda: len(waits) == 1 or task.done())
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

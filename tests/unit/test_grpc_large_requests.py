@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge import copies
 from shardforge.errors import NetworkError
+from shardforge.scheduler import sliced
 from shardforge.server.grpc import large_requests
 from shardforge.server.grpc.large_requests import Asked, read_head, read_query, read_transaction
 from shardforge.server.grpc.values import LargeParameter, parameters_of
@@ -35,7 +35,7 @@ TRANSACTION = pb.ExecuteTransactionRequest(
 
 @pytest.fixture(autouse=True)
 def _small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "PIECE", 30)
+    monkeypatch.setattr(sliced, "PIECE", 30)
 
 
 def _same(found: Asked, expected: Asked) -> None:
@@ -80,7 +80,7 @@ async def test_a_statement_in_no_utf8_is_refused() -> None:
 
 
 async def test_a_small_request_is_read_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "PIECE", 1 << 20)
+    monkeypatch.setattr(sliced, "PIECE", 1 << 20)
     monkeypatch.delattr(large_requests, "_divided")
     head, asked = await read_query(QUERY.SerializeToString())
     assert head is asked

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from shardforge.keytables import KEYS_MAX, KeyTable
+from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 
 
 def keys(count):

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies, errors, keys, turns
+from shardforge import errors, keys
 from shardforge.errors import QueryError
 from shardforge.json_texts import lexemes_text
+from shardforge.scheduler import sliced, yielding
 from shardforge.sql.functions import hstore, json_binary, textsearch_headline
 from shardforge.sql.functions import json_binary_change as change
 from shardforge.sql.functions.textsearch_parser import tokens
@@ -50,9 +51,9 @@ class Noting(Counting):
 @pytest.fixture(autouse=True)
 def pacer() -> Iterator[Noting]:
     made = Noting()
-    turns.use(made)
+    yielding.use(made)
     yield made
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
 
 
 def oid_of(name: str) -> int:
@@ -116,7 +117,7 @@ def test_stored_bytes_are_those_of_one_call() -> None:
 def test_the_key_of_a_long_text_is_made_in_pieces(descending: bool, pacer: Noting) -> None:
     key_of = keys.key_encoder([(oids.TEXT, descending, False)])
     short = key_of(["ä\0"])
-    assert key_of(["ä\0" * copies.PIECE]) == short[:1] + short[1:-2] * copies.PIECE + short[-2:]
+    assert key_of(["ä\0" * sliced.PIECE]) == short[:1] + short[1:-2] * sliced.PIECE + short[-2:]
     assert pacer.breaths >= 4
 
 
@@ -182,7 +183,7 @@ def test_an_error_quotes_both_ends_of_a_huge_token(pacer: Noting) -> None:
 
 
 def test_a_word_or_tag_longer_than_a_window_is_one_token(pacer: Noting) -> None:
-    word = "a" * 2 * copies.SMALL
+    word = "a" * 2 * sliced.SMALL
     texts = ["b", " ", word, " ", f'<img src="{word}">', "c"]
     assert [token.text for token in tokens("".join(texts))] == texts
     assert pacer.threads >= 2
@@ -206,4 +207,4 @@ def test_a_text_beyond_the_limits_of_postgresql_is_refused(name: str, text: str,
 
 def test_the_options_of_a_headline_are_short() -> None:
     with pytest.raises(QueryError, match="options is too long"):
-        textsearch_headline.headline({}, "a", "a", " " * 2 * copies.SMALL)
+        textsearch_headline.headline({}, "a", "a", " " * 2 * sliced.SMALL)

@@ -8,8 +8,9 @@ from decimal import Decimal
 
 import pytest
 
-from shardforge import copies, errors
+from shardforge import errors
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.types import json_windows, long_numbers
 from shardforge.sql.types.boolean import parse_bool
 from shardforge.sql.types.floats import parse_float8
@@ -66,7 +67,7 @@ def test_others_have_turns_while_it_is_read(parse, parts, expected, pacer):
 
 def test_a_shortened_number_is_the_same_number(monkeypatch):
     monkeypatch.setattr(long_numbers, "DIGITS_MAX", 6)
-    monkeypatch.setattr(copies, "SMALL", 3)
+    monkeypatch.setattr(sliced, "SMALL", 3)
     draw = random.Random(1)
     for _ in range(20_000):
         text = "".join(draw.choices("00000000125.e-+ ", k=draw.randrange(7, 11)))

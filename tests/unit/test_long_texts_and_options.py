@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies
 from shardforge.errors import TEXT_MAX, QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.bind.regtypes import split_name
 from shardforge.sql.functions import (
     citext,
@@ -116,15 +116,15 @@ def test_only_the_beginning_of_a_unit_counts() -> None:
 
 
 def test_a_long_part_is_found_at_its_first_place(monkeypatch: pytest.MonkeyPatch, pacer: Counting) -> None:
-    monkeypatch.setattr(copies, "SMALL", 2)
+    monkeypatch.setattr(sliced, "SMALL", 2)
     draw = random.Random(1)
     for _ in range(3000):
         whole, sought = ("".join(draw.choices("aaab", k=draw.randint(1, most))) for most in (40, 9))
-        assert copies.find(whole, sought, 1) == whole.find(sought, 1), (whole, sought)
-        assert copies.replaced(whole, sought, "-") == whole.replace(sought, "-"), (whole, sought)
+        assert sliced.find(whole, sought, 1) == whole.find(sought, 1), (whole, sought)
+        assert sliced.replaced(whole, sought, "-") == whole.replace(sought, "-"), (whole, sought)
     assert pacer.breaths
 
 
 def test_every_kind_of_white_space_is_trimmed() -> None:
     spaces = "".join(filter(str.isspace, map(chr, range(sys.maxunicode))))
-    assert copies.trimmed(f"{spaces}{BLANKS}a b{spaces}") == "a b"
+    assert sliced.trimmed(f"{spaces}{BLANKS}a b{spaces}") == "a b"

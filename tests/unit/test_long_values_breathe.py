@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.server import formats
 from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
@@ -121,7 +121,7 @@ def test_tokens_of_a_long_text_are_those_of_a_short_one(module, monkeypatch):
         return [found and (found.span(), found.groups(), found.lastgroup) for found in matches]
 
     short = read()
-    monkeypatch.setattr(copies, "SMALL", -1)
+    monkeypatch.setattr(sliced, "SMALL", -1)
     assert any(short)
     assert read() == short
 

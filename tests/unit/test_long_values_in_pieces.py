@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies, letters
+from shardforge import letters
 from shardforge.errors import QueryError
 from shardforge.letters import folded
+from shardforge.scheduler import sliced
 from shardforge.sql.functions import (
     arrays,
     bits,
@@ -72,7 +73,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "substring": lambda: (text.substring(LONG, 2, 1_100_000), LONG[1:1_100_001]),
     "left and right": lambda: ((text.left(LONG, -2), text.right(LONG, -2)), (LONG[:-2], LONG[2:])),
     "overlay": lambda: (text.overlay(LONG, "X", 5, 2), LONG[:4] + "X" + LONG[6:]),
-    "position": lambda: (text.position_of("a" * (2 * copies.PIECE - 1) + "bc", "bc"), 2 * copies.PIECE),
+    "position": lambda: (text.position_of("a" * (2 * sliced.PIECE - 1) + "bc", "bc"), 2 * sliced.PIECE),
     "like": lambda: ([pattern.textlike(LONG * 2 + "xy", like) for like in ("%xy%", "a%xy%y")], [True, False]),
     "split_part": lambda: ([text.split_part(LONG + "x,y", ",", n) for n in (400_001, -1, -400_003)], ["x", "y", ""]),
     "trim": lambda: (text.btrim(LONG + "x,y" + LONG, ",ab"), "x,y"),
@@ -156,14 +157,14 @@ def test_no_piece_begins_with_a_character_that_joins_the_previous() -> None:
 
 
 def test_escapes_of_bytea_across_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "SMALL", 7)
+    monkeypatch.setattr(sliced, "SMALL", 7)
     for shift in range(8):
         assert binary.decode_escaped("x" * shift + r"\\\\\\\001\\001\002" * 3) == b"x" * shift + b"\\\\\\\1\\001\2" * 3
 
 
 def test_base64_as_postgresql_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     assert encoding.encode_base64(b"a" * 57) == "YWFh" * 19 + "\n"
-    monkeypatch.setattr(copies, "STRETCH", 3)
+    monkeypatch.setattr(sliced, "STRETCH", 3)
     assert encoding.decode_base64("YQ= =YWJj") == b"aa"
 
 
@@ -175,7 +176,7 @@ def test_libraries_that_let_the_interpreter_go_run_on_a_thread(
     key = collators.collation_key("en")
     texts = ["äb" * 20, "\ufdfa" * 20]  # the second one's key is longer than the first guess
     expected = list(map(key, texts))
-    monkeypatch.setattr(copies, "SMALL", 10)
+    monkeypatch.setattr(sliced, "SMALL", 10)
     assert list(map(key, texts)) == expected
     assert pacer.threads == 4
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge import turns
+from shardforge.scheduler import yielding
 from tests.breaths import Counting
 from tests.inprocess import run, run_script, running_node, session_of
 
@@ -29,11 +29,11 @@ async def test_each_step_may_end_a_turn(name):
         session, counting = session_of(node), Counting()
         await run(session, TWICE)
         await run_script(session, CASES[name])  # binding breathes too: the second run has the plan
-        turns.use(counting)
+        yielding.use(counting)
         try:
             await run_script(session, CASES[name])
         finally:
-            turns.use(turns.Pacer())
+            yielding.use(yielding.Pacer())
         assert counting.breaths >= STEPS
 
 

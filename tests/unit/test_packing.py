@@ -5,16 +5,16 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from shardforge import copies
 from shardforge.ids import Timestamp, TxnId
-from shardforge.packing import packed, unpacked
 from shardforge.raft.messages import Entry, EntryKind, Message, MessageKind
+from shardforge.scheduler import sliced
+from shardforge.scheduler.packing import packed, unpacked
 from shardforge.shard.command import Command, Commit, Forget, Intent, Prepare, Run
 from shardforge.sql.remote import messages
 from tests.breaths import Counting
 
 TXN, TIME = TxnId(7), Timestamp(9)
-LARGE = bytes(range(256)) * (3 * copies.PIECE // 256) + b"end"
+LARGE = bytes(range(256)) * (3 * sliced.PIECE // 256) + b"end"
 WRITES = [(b"a", b"small"), (b"b", LARGE), (b"c", None), (b"d", bytes(65_535)), (b"e", bytes(65_536))]
 ENTRIES = [Entry(4, 2, LARGE), Entry(5, 2, b"x", EntryKind.CONF_CHANGE)]
 MESSAGES = {
@@ -38,7 +38,7 @@ def test_a_large_message_has_the_bytes_and_the_meaning_that_msgspec_gives_it(nam
     assert unpacked(data, decoder) == unpacked(memoryview(data), decoder) == decoder.decode(data)
 
 
-@pytest.mark.parametrize("end", [-1, copies.PIECE + 100])
+@pytest.mark.parametrize("end", [-1, sliced.PIECE + 100])
 def test_a_large_message_that_ends_early_is_refused(end: int) -> None:
     kind, message = MESSAGES["raft"]
     with pytest.raises(msgspec.MsgspecError):
@@ -46,6 +46,6 @@ def test_a_large_message_that_ends_early_is_refused(end: int) -> None:
 
 
 def test_others_have_a_turn_after_each_piece_of_a_value(pacer: Counting) -> None:
-    data = msgspec.msgpack.encode([bytes(10 * copies.PIECE)])
+    data = msgspec.msgpack.encode([bytes(10 * sliced.PIECE)])
     unpacked(data, msgspec.msgpack.Decoder(list[bytes]))
     assert pacer.breaths >= 10

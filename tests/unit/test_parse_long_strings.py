@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.sql.parse import long_strings, parse
 
 LONG = "größer als ''alles'' -- $$ "
@@ -25,8 +25,8 @@ LONG = "größer als ''alles'' -- $$ "
 )
 def test_the_tree_is_the_same(text: str, is_shortened: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     expected = parse(text)
-    monkeypatch.setattr(copies, "PIECE", 7)
-    monkeypatch.setattr(copies, "SMALL", 7)
+    monkeypatch.setattr(sliced, "PIECE", 7)
+    monkeypatch.setattr(sliced, "SMALL", 7)
     monkeypatch.setattr(long_strings, "_LONG", 10)
     found = []
     restored = long_strings.Shortened.restored

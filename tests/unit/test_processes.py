@@ -17,7 +17,7 @@ from shardforge.cluster.members import LEFT, Member, further, superseded
 from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of, surplus
 from shardforge.config import MIB, Config, ConfigError, load
 from shardforge.ids import NodeId
-from shardforge.machine import core_count
+from shardforge.resources import core_count
 from shardforge.server.handover import Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
 from tests.peers import LOOPS, until

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncpg
 import pytest
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.server.pgwire import upstream
 from tests.pairs import pair
 from tests.unit.test_remote_sessions import asked, counted, ready
 
 
 async def test_large_values_are_written_locked_and_read_through_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    size = 3 * copies.PIECE
+    size = 3 * sliced.PIECE
     async with pair() as both:
         client = await ready(both)
         passed = counted(monkeypatch)
@@ -34,7 +34,7 @@ async def test_a_large_commit_that_is_given_up_before_it_leaves_keeps_no_lock(mo
     async with pair() as both:
         client, other = await ready(both), await both.connect()
         await client.execute("BEGIN")
-        await client.execute("UPDATE t SET s = repeat('x', $1) WHERE id = 1", 3 * copies.PIECE)
+        await client.execute("UPDATE t SET s = repeat('x', $1) WHERE id = 1", 3 * sliced.PIECE)
         monkeypatch.setattr(upstream, "packed", cancelled)
         with pytest.raises(asyncpg.QueryCanceledError):
             await client.execute("COMMIT")
@@ -46,7 +46,7 @@ async def test_a_large_commit_that_is_given_up_before_it_leaves_keeps_no_lock(mo
 async def test_a_long_statement_is_read_by_the_leader_alone(monkeypatch: pytest.MonkeyPatch, what: str) -> None:
     async with pair() as both:
         client = await ready(both)
-        steps, long = asked(monkeypatch), "x" * (2 * copies.PIECE if what == "parameter" else 40_000)
+        steps, long = asked(monkeypatch), "x" * (2 * sliced.PIECE if what == "parameter" else 40_000)
         if what == "parameter":
             await client.execute("UPDATE t SET s = $1 WHERE id = 1", long)
         else:

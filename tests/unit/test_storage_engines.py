@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from shardforge import copies
 from shardforge.errors import StorageError
+from shardforge.scheduler import sliced
 from shardforge.storage.engine import Engine, EngineClosedError, Outline
 from shardforge.storage.large_values import is_stub
 from shardforge.storage.memory import MemoryEngine
@@ -41,7 +41,7 @@ def open_engine(
     """As "pieces", a value of a few bytes is a large one."""
     opened: list[Engine] = []
     if request.param == "pieces":
-        monkeypatch.setattr(copies, "PIECE", 4)
+        monkeypatch.setattr(sliced, "PIECE", 4)
 
     def open_one(path: Path) -> Engine:
         engine = open_memory(path) if request.param == "memory" else RocksEngine(path, shared)
@@ -465,7 +465,7 @@ def hidden(engine: RocksEngine) -> list[bytes]:
 def test_a_large_value_goes_with_all_its_pieces(
     tmp_path: Path, shared: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies, "PIECE", 10)
+    monkeypatch.setattr(sliced, "PIECE", 10)
     engine = RocksEngine(tmp_path / "data", shared)
     large, other = bytes(range(95)), bytes(range(50))
     engine.write([(b"a", large), (b"b", large), (b"c", large), (b"d", large)])
@@ -488,7 +488,7 @@ def test_a_large_value_goes_with_all_its_pieces(
 def test_a_large_write_shows_at_its_last_step(
     tmp_path: Path, shared: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies, "PIECE", 10)
+    monkeypatch.setattr(sliced, "PIECE", 10)
     engine = RocksEngine(tmp_path / "data", shared)
     large = bytes(range(95))
     steps = 0

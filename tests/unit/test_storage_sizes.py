@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from shardforge import copies
 from shardforge.cluster.splitpoint import Survey, choose
+from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Compression
 from shardforge.storage.rocksdb import RocksEngine
@@ -48,7 +48,7 @@ def test_overlapping_files_are_cut_where_their_bytes_balance(tmp_path: Path, com
 
 
 def test_large_values_count_where_their_keys_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "PIECE", 20_000)
+    monkeypatch.setattr(sliced, "PIECE", 20_000)
     engine = RocksEngine(tmp_path / "data", MEMORY)
     fill(engine, range(1000), 100)
     fill(engine, range(1000, 1020), 100_000)

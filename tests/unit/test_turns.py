@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from shardforge import turns
 from shardforge.adapters import pacing
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.scheduler import yielding
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
@@ -33,16 +33,16 @@ pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in th
 def short_turns(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Every turn is over at once, so that each breath is seen."""
     monkeypatch.setattr(pacing, "TURN_SECONDS", -1.0)
-    turns.use(pacing.ClockPacer())
+    yielding.use(pacing.ClockPacer())
     yield
-    turns.use(turns.Pacer())
+    yielding.use(yielding.Pacer())
 
 
 def deep(breaths: int, depth: int = 20) -> int:
     if depth:
         return deep(breaths, depth - 1)
     for _ in range(breaths):
-        turns.breathe()
+        yielding.breathe()
     return breaths
 
 
@@ -60,7 +60,7 @@ async def test_others_have_a_turn_at_each_breath() -> None:
         await asyncio.sleep(0)
         return deep(50)
 
-    working = asyncio.ensure_future(turns.paced(work()))
+    working = asyncio.ensure_future(yielding.paced(work()))
     assert await counting(working) >= 50
     assert working.result() == 50
 
@@ -78,10 +78,10 @@ async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
         for _ in range(3):
             now += 1.5
             before = count
-            turns.breathe()
+            yielding.breathe()
             counts.append(count - before)
 
-    working = asyncio.ensure_future(turns.paced(work()))
+    working = asyncio.ensure_future(yielding.paced(work()))
     while not working.done():
         await asyncio.sleep(0)
         now += others_take
@@ -103,10 +103,10 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 
     async def work() -> None:
         for _ in range(30):
-            await turns.in_turns(piece) if inner == "paced" else turns.tried(piece)
-            turns.breathe()
+            await yielding.in_turns(piece) if inner == "paced" else yielding.tried(piece)
+            yielding.breathe()
 
-    working, seen = asyncio.ensure_future(turns.paced(work())), [now]
+    working, seen = asyncio.ensure_future(yielding.paced(work())), [now]
     while not working.done():
         await asyncio.sleep(0)
         seen.append(now)
@@ -115,11 +115,11 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 
 async def test_what_paced_work_tries_is_declined_too() -> None:
     def work() -> int:
-        with pytest.raises(turns.DeclinedError):
-            turns.tried(deep, 1)
+        with pytest.raises(yielding.DeclinedError):
+            yielding.tried(deep, 1)
         return deep(5)
 
-    working = asyncio.ensure_future(turns.in_turns(work))
+    working = asyncio.ensure_future(yielding.in_turns(work))
     assert await counting(working) >= 5
     assert working.result() == 5
 
@@ -136,7 +136,7 @@ async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
         both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
         await run(writer, both)
         reader.prepare(query)
-        reading = asyncio.ensure_future(turns.paced(run(reader, query)))
+        reading = asyncio.ensure_future(yielding.paced(run(reader, query)))
         await asyncio.sleep(0)
         await run(writer, both)
         assert not reading.done()
@@ -149,7 +149,7 @@ async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -
         await run(other, "CREATE TABLE t (n int)")
         columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
         prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
-        making = asyncio.ensure_future(turns.paced(one.run(prepared)))
+        making = asyncio.ensure_future(yielding.paced(one.run(prepared)))
         for _ in range(30 * pacing.LOOP_TURNS):
             await asyncio.sleep(0)
         await run(other, "DROP TABLE t")
@@ -170,7 +170,7 @@ async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypa
             await asyncio.sleep(0)
             counts.append(count - before)
 
-    working = asyncio.ensure_future(turns.paced(work()))
+    working = asyncio.ensure_future(yielding.paced(work()))
     while not working.done():
         await asyncio.sleep(0)
         count += 1
@@ -186,10 +186,10 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
         nonlocal now
         for _ in range(3):
             now += 1.5
-            turns.breathe()
+            yielding.breathe()
             order.append(number)
 
-    workers = [asyncio.ensure_future(turns.paced(work(number))) for number in range(4)]
+    workers = [asyncio.ensure_future(yielding.paced(work(number))) for number in range(4)]
     await asyncio.sleep(0)
     workers.pop().cancel()
     while not all(worker.done() for worker in workers):
@@ -203,11 +203,11 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
 async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
     async def work() -> None:
         for _ in range(100):
-            turns.breathe()
+            yielding.breathe()
 
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[BaseException | None] = loop.create_future()
-    flow = Flow(turns.paced(work()), loop, ended.set_result)
+    flow = Flow(yielding.paced(work()), loop, ended.set_result)
     flow.start()
     flow.cancel()
     assert isinstance(await ended, asyncio.CancelledError)
@@ -215,7 +215,7 @@ async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
 
 async def test_work_that_is_not_paced_may_wait_for_its_next_turn() -> None:
     async def work() -> None:
-        await turns.next_turn()
+        await yielding.next_turn()
 
     assert await counting(asyncio.ensure_future(work())) > 1
 
@@ -226,7 +226,7 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial
 
     leaves = [Leaf() for _ in range(3 * pacing.BURIED_AT_ONCE)]
     alive, shared = weakref.WeakSet(leaves), [leaves[0]]
-    burial = turns.Burial(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
+    burial = yielding.Burial(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
     del leaves, burial
     left = [len(alive)]
     while len(alive) > 1:
@@ -238,14 +238,14 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial
 
 async def test_many_rows_are_freed_little_by_little() -> None:
     rows = list(range(5 * pacing.BURIED_AT_ONCE))
-    turns.bury(rows)
+    yielding.bury(rows)
     left = [len(rows)]
     while rows:
         await asyncio.sleep(0)
         left.append(len(rows))
     assert len(left) > 5
     few = [1, 2]
-    turns.bury(few)
+    yielding.bury(few)
     await asyncio.sleep(0)
     assert few == [1, 2], "they go with the list"
 
@@ -259,12 +259,12 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
         nonlocal now, order
         while rows:
             now += 1.5
-            turns.breathe()
+            yielding.breathe()
             order += "w"
 
-    workers = asyncio.gather(*[turns.paced(work()) for _ in range(5)])
+    workers = asyncio.gather(*[yielding.paced(work()) for _ in range(5)])
     await asyncio.sleep(0)
-    turns.bury(rows)
+    yielding.bury(rows)
     while left := len(rows):
         await asyncio.sleep(0)
         order += "." if len(rows) == left else "f"
@@ -297,9 +297,9 @@ async def test_work_inside_of_other_work_breathes() -> None:
         return deep(10)
 
     async def outer() -> int:
-        return deep(10) + await turns.paced(inner()) + deep(10)
+        return deep(10) + await yielding.paced(inner()) + deep(10)
 
-    working = asyncio.ensure_future(turns.paced(outer()))
+    working = asyncio.ensure_future(yielding.paced(outer()))
     assert await counting(working) >= 30
     assert working.result() == 30
 
@@ -314,7 +314,7 @@ async def test_a_cancellation_is_raised_amid_the_work() -> None:
             reached.append("cancelled")
             raise
 
-    working = asyncio.ensure_future(turns.paced(work()))
+    working = asyncio.ensure_future(yielding.paced(work()))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     working.cancel()
@@ -329,37 +329,37 @@ async def test_errors_and_results_come_through() -> None:
         raise KeyError("a")
 
     with pytest.raises(KeyError, match="a"):
-        await turns.paced(fails())
+        await yielding.paced(fails())
     assert deep(3) == 3, "outside of paced work a breath does nothing"
 
 
 async def test_work_that_is_only_tried_is_declined() -> None:
-    with pytest.raises(turns.DeclinedError):
-        turns.tried(deep, 1)
-    with pytest.raises(turns.DeclinedError):
-        turns.tried(turns.on_thread, int, "7")
-    with pytest.raises(turns.DeclinedError):
-        turns.tried(turns.takes_long)
-    turns.takes_long()
+    with pytest.raises(yielding.DeclinedError):
+        yielding.tried(deep, 1)
+    with pytest.raises(yielding.DeclinedError):
+        yielding.tried(yielding.on_thread, int, "7")
+    with pytest.raises(yielding.DeclinedError):
+        yielding.tried(yielding.takes_long)
+    yielding.takes_long()
     assert deep(1) == 1
 
 
 async def test_what_has_begun_amid_what_is_tried_is_not_declined() -> None:
     def tried() -> int:
-        return turns.begun(deep, 1) + turns.begun(turns.on_thread, int, "7")
+        return yielding.begun(deep, 1) + yielding.begun(yielding.on_thread, int, "7")
 
-    assert turns.tried(tried) == 8
-    with pytest.raises(turns.DeclinedError):
-        turns.tried(lambda: tried() + deep(1))
+    assert yielding.tried(tried) == 8
+    with pytest.raises(yielding.DeclinedError):
+        yielding.tried(lambda: tried() + deep(1))
 
 
 async def test_others_run_while_a_thread_works() -> None:
     others_ran = threading.Event()
 
     async def work() -> bool:
-        return turns.on_thread(others_ran.wait, 60)
+        return yielding.on_thread(others_ran.wait, 60)
 
-    working = asyncio.ensure_future(turns.paced(work()))
+    working = asyncio.ensure_future(yielding.paced(work()))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     others_ran.set()
@@ -375,8 +375,8 @@ async def test_a_statement_over_many_rows_lets_others_have_turns() -> None:
                 FROM generate_series(1, 5000) a WHERE a % 3 > 0
             ) x JOIN (VALUES (1), (2)) AS y (k) ON x.k = y.k
         """
-        working = asyncio.ensure_future(turns.paced(run(session, query)))
-        assert await counting(working) > 2 * 5000 // turns.ROWS
+        working = asyncio.ensure_future(yielding.paced(run(session, query)))
+        assert await counting(working) > 2 * 5000 // yielding.ROWS
         alone = await run(session, query)
         assert working.result() == alone
 
@@ -400,7 +400,7 @@ def test_a_commit_that_has_much_to_do_is_carried_out_and_lets_others_have_turns(
             await client.ask(query("CREATE TABLE kept AS SELECT a, a % 7 AS b FROM generate_series(1, 3000) a"))
             held = parse("DECLARE h CURSOR WITH HOLD FOR SELECT DISTINCT b, upper(b::text) FROM kept")
             asked = asyncio.ensure_future(client.ask(held + bind() + execute() + SYNC))
-            assert await counting(asked) > 3000 // turns.ROWS
+            assert await counting(asked) > 3000 // yielding.ROWS
             assert asked.result() == ["1", "2", "C DECLARE CURSOR", "Z I"]
             assert (await client.ask(query("FETCH ALL FROM h")))[-2:] == ["C FETCH 7", "Z I"]
 

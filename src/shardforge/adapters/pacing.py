@@ -19,8 +19,8 @@ from typing import Any, Final, TypeVar
 
 from greenlet import getcurrent
 
-from shardforge import turns
 from shardforge.adapters.stacks import Stack
+from shardforge.scheduler import yielding
 
 T = TypeVar("T")
 
@@ -122,7 +122,7 @@ class _Paced(Coroutine[Any, Any, Any]):
         return result
 
 
-class ClockPacer(turns.Pacer):
+class ClockPacer(yielding.Pacer):
     """`turns.Pacer` for the event loop of this thread."""
 
     def __init__(self) -> None:
@@ -225,7 +225,7 @@ class ClockPacer(turns.Pacer):
         """See `turns.on_thread`."""
         if self.running is None or getcurrent() is not self.running:
             if self._declines and get_ident() == self._loop_thread:
-                raise turns.DeclinedError
+                raise yielding.DeclinedError
             return function(*args)
         made: asyncio.Future[T] = asyncio.get_running_loop().run_in_executor(None, function, *args)
         made._asyncio_future_blocking = True  # as when it is awaited
@@ -235,7 +235,7 @@ class ClockPacer(turns.Pacer):
     def takes_long(self) -> None:
         """See `turns.takes_long`."""
         if self._declines and self.running is None and get_ident() == self._loop_thread:
-            raise turns.DeclinedError
+            raise yielding.DeclinedError
 
     def unbroken(self, function: Callable[..., T], *args: Any) -> T:
         """See `turns.unbroken`."""
@@ -264,14 +264,14 @@ class ClockPacer(turns.Pacer):
         if len(rows) * weight <= BURIED_AT_ONCE or get_ident() != self._loop_thread:
             return
         if self._bury(_freed_rows(rows, BURIED_AT_ONCE // weight or 1)):
-            turns.hide(rows)  # one that buries itself as it goes is young again to the garbage collector
+            yielding.hide(rows)  # one that buries itself as it goes is young again to the garbage collector
 
     def bury_tree(self, tree: Any) -> None:
         """See `turns.bury_tree`."""
         if get_ident() == self._loop_thread and (self._trees or self._bury(_freed_trees(self._trees))):
             self._trees.append(tree)
             if isinstance(tree, list):
-                turns.hide(tree)
+                yielding.hide(tree)
 
     def _bury(self, freed: Iterator[None]) -> bool:
         try:
@@ -301,7 +301,7 @@ class ClockPacer(turns.Pacer):
         stack = self.running
         if stack is None:
             if self._declines and get_ident() == self._loop_thread:
-                raise turns.DeclinedError
+                raise yielding.DeclinedError
         elif getcurrent() is stack:
             stack.caller.switch((awaited, _BREATHES))
 
@@ -335,17 +335,17 @@ def _free_last(left: list[Any]) -> None:
     if others:
         return
     if isinstance(item, list):
-        some = item[-turns.ROWS :]
-        del item[-turns.ROWS :]
-        if len(some) == turns.ROWS:
+        some = item[-yielding.ROWS :]
+        del item[-yielding.ROWS :]
+        if len(some) == yielding.ROWS:
             left.append(item)
         left.extend(some)
     elif type(item) is dict:
-        if len(item) <= turns.ROWS:
+        if len(item) <= yielding.ROWS:
             left.extend(item.values())
         else:
             left.append(item)
-            left.extend([item.popitem() for _ in range(turns.ROWS)])
+            left.extend([item.popitem() for _ in range(yielding.ROWS)])
     elif type(item) is tuple:
         left.extend(item)
     elif gc.is_tracked(item) and not hasattr(type(item), "__del__"):  # one that has it takes care of itself

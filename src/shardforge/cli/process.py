@@ -1,4 +1,4 @@
-"""One of the processes of `shardforge start --processes N`, which its parent (`machine.py`) has forked.
+"""One of the processes of `shardforge start --processes N`, which its parent (`resources.py`) has forked.
 
 It is a node like any other. Its parent gives it sockets that listen, and links to the other processes, over a *line*:
 a pair of Unix sockets. When the line breaks, the parent has ended, and this process ends at once, as by a crash.

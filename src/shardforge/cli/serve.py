@@ -12,16 +12,16 @@ from collections.abc import Callable, Sequence
 import typer
 import uvloop
 
-from shardforge import turns
 from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
-from shardforge.adapters.stack import allow_deep_statements
+from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.former_processes import forget_processes
+from shardforge.scheduler import yielding
 from shardforge.sql.functions.registry import load_in_steps
 
 log = logging.getLogger("shardforge.node")
@@ -44,7 +44,7 @@ def serve(
     if config.sql.max_connections > files // 2:
         log.warning("sql.max_connections = %d is much for %d open files (ulimit -n)", config.sql.max_connections, files)
     pacer = ClockPacer()
-    turns.use(pacer)
+    yielding.use(pacer)
     # A thread asks for the interpreter only after it has waited so long at a stretch, and each turn ends its wait.
     sys.setswitchinterval(TURN_SECONDS / 2)
     with Alarm(pacer), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -19,7 +19,7 @@ from shardforge.config.values import join_address as join_address
 from shardforge.config.values import size_in_bytes as size_in_bytes
 from shardforge.config.values import split_address as split_address
 from shardforge.errors import QueryError
-from shardforge.machine import core_count, memory_bytes
+from shardforge.resources import core_count, memory_bytes
 
 
 class ConfigError(QueryError):

@@ -23,12 +23,12 @@ from shardforge.node.controller import ROUND_SECONDS, ClusterController
 from shardforge.node.overview import ShardSight
 from shardforge.node.peering import Peering
 from shardforge.node.splitting import SPLIT_SECONDS
+from shardforge.scheduler.yielding import in_turns
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.sql.session import lock_view, shard_view
 from shardforge.storage.layout import NodeIdentity
-from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
     from shardforge.config import Config

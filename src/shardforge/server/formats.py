@@ -6,8 +6,9 @@ from binascii import hexlify
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import NetworkError, QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.registry import (
@@ -16,7 +17,6 @@ from shardforge.sql.types.registry import (
     receive_function,
     send_function,
 )
-from shardforge.turns import breathe
 
 Encoder = Callable[[Any], bytes]
 Decoder = Callable[[bytes], Any]
@@ -58,7 +58,7 @@ def encoder(type_oid: int, form: int, settings: Settings) -> Encoder:
         return _int_text
     to_bytes = text_sender(settings)
     if type_oid in _TEXTS:
-        return str.encode if to_bytes is copies.encoded else to_bytes
+        return str.encode if to_bytes is sliced.encoded else to_bytes
     if type_oid == _BOOL:
         return _bool_text
     if type_oid == _BYTEA and settings.bytea_output == "hex":

@@ -10,13 +10,13 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Final
 
-from shardforge.copies import PIECE
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
+from shardforge.scheduler.sliced import PIECE
+from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.server.begun import Begun
 from shardforge.sql.remote.messages import STEP_DECODER, Step, decode_numbers, pack_answer
 from shardforge.sql.remote.service import TransactionService, cancelled_step, ended_session
-from shardforge.turns import DeclinedError, tried
 
 STEP: Final = "session.step"
 """Takes a step of the session whose number comes first (`News.number`)."""

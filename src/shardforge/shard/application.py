@@ -18,8 +18,9 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from shardforge import copies
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.shard.command import (
     NOTHING_APPLIED,
     WINDOW_RECORD,
@@ -60,7 +61,6 @@ from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Write
-from shardforge.turns import breathe
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -404,7 +404,7 @@ class Application:
                 return None
             found.append(data)
             breathe()
-        return copies.joined(found)
+        return sliced.joined(found)
 
     def _begin(self, command: Begin) -> Outcome:
         if command.serving_term < self.serving_term:

@@ -35,10 +35,10 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from shardforge import copies
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
-from shardforge.packing import packed, unpacked
+from shardforge.scheduler import sliced
+from shardforge.scheduler.packing import packed, unpacked
 from shardforge.shard.descriptor import Span
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
@@ -380,7 +380,7 @@ def decode_intent_in_turns(data: bytes) -> Intent:
 
 def encode_intent(intent: Intent) -> bytes:
     """An intent as the engine keeps it."""
-    return packed(intent) if len(intent.value or b"") > copies.PIECE else _encoder.encode(intent)
+    return packed(intent) if len(intent.value or b"") > sliced.PIECE else _encoder.encode(intent)
 
 
 def record_of(reader: Reader, anchor: bytes, txn: TxnId) -> Record | None:

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import Entry
+from shardforge.scheduler.yielding import in_turns, on_thread
 from shardforge.shard.application import Application, Prepared, nothing_prepared
 from shardforge.shard.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.description import described, is_sealed
@@ -29,7 +30,6 @@ from shardforge.storage.checks import Check
 from shardforge.storage.engine import Engine, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
-from shardforge.turns import in_turns, on_thread
 
 STEP_BYTES = 4 << 20
 """So much is written to the engine at once."""

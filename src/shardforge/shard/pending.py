@@ -20,7 +20,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 
 from shardforge.ids import Timestamp, TxnId
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.keytables import KeyTable
 
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 

@@ -25,9 +25,10 @@ from msgspec.structs import replace
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
-from shardforge.packing import packed
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
+from shardforge.scheduler.packing import packed
+from shardforge.scheduler.yielding import in_turns
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Collect,
@@ -57,7 +58,6 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
 from shardforge.storage.files import NoSpaceError
-from shardforge.turns import in_turns
 
 _log = logging.getLogger("shardforge.shard")
 

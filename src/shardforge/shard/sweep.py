@@ -11,11 +11,11 @@ from hashlib import blake2b
 from typing import Final
 
 from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import each, in_turns
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
-from shardforge.turns import each, in_turns
 
 STONES: Final = 32
 STONES_US: Final = 600_000_000

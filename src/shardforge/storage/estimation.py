@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from shardforge.scheduler.yielding import ROWS, breathe
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.large_values import is_stub, stub_of
-from shardforge.turns import ROWS, breathe
 
 COUNTED_MAX: Final = 4000
 """A span of so many versions is counted, unless they are more than a megabyte."""

@@ -20,9 +20,9 @@ from typing import Any, Final, NamedTuple
 
 import google_crc32c
 
-from shardforge import copies
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, takes_long
 from shardforge.storage.engine import Pair, Write
-from shardforge.turns import breathe, takes_long
 
 _PIECES: Final = b"\xff\x01"
 STUBS: Final = b"\xff\x00"
@@ -87,11 +87,11 @@ def pieces_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
     """The stub that a large value gets, in steps of which none takes long."""
     checksum = 0
-    for number, start in enumerate(range(0, len(value), copies.PIECE), 1):
-        checksum = google_crc32c.extend(checksum, value[start : start + copies.PIECE])
+    for number, start in enumerate(range(0, len(value), sliced.PIECE), 1):
+        checksum = google_crc32c.extend(checksum, value[start : start + sliced.PIECE])
         if number % _SUMMED_AT_ONCE == 0:
             yield
-    return Stub(checksum, len(value), -(-len(value) // copies.PIECE))
+    return Stub(checksum, len(value), -(-len(value) // sliced.PIECE))
 
 
 class MissingPieceError(Exception):
@@ -109,7 +109,7 @@ def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
             raise MissingPieceError(f"a piece of the value under {key.hex()} is missing")
         pieces.append(cursor.value())
         breathe()
-    return copies.joined(pieces)
+    return sliced.joined(pieces)
 
 
 def resolved(cursor: Any, pairs: list[Pair], read_piece: Callable[[bytes], bytes]) -> list[Pair]:
@@ -200,5 +200,5 @@ class LargeValues:
 
 def pieces_of(key: bytes, value: bytes, stub: Stub) -> Iterator[Write]:
     """The writes of a large value's pieces."""
-    for start, at in zip(range(0, len(value), copies.PIECE), stub.keys(key), strict=True):
-        yield at, value[start : start + copies.PIECE]
+    for start, at in zip(range(0, len(value), sliced.PIECE), stub.keys(key), strict=True):
+        yield at, value[start : start + sliced.PIECE]

@@ -29,9 +29,9 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
+from shardforge.scheduler.yielding import ROWS, breathe
 from shardforge.storage.engine import Outline, Pair, Reader, Write
 from shardforge.storage.old_versions import needed_pairs
-from shardforge.turns import ROWS, breathe
 
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from shardforge.keytables import KEYS_MAX, KeyTable
+from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). Timestamp 0 with None: the key has no version."""

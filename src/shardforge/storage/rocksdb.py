@@ -28,8 +28,9 @@ from typing import Any, Final
 
 import rocksdict
 
-from shardforge import copies
 from shardforge.errors import StorageError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import DeclinedError, unbroken
 from shardforge.storage import rocksdb_waits
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
@@ -61,7 +62,6 @@ from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, RocksSnapshot, backwa
 from shardforge.storage.rocksdb_sparse import SparseScans
 from shardforge.storage.sorted_files import link_file, link_table
 from shardforge.storage.space import file_size, measure
-from shardforge.turns import DeclinedError, unbroken
 
 _REMOVED_MAX: Final = 16
 """A kept iterator walks over so many removed keys: more cost as much as another iterator."""
@@ -338,7 +338,7 @@ class RocksEngine:
         for place, (key, value) in enumerate(batch):
             if value is None:
                 continue
-            if len(value) <= copies.PIECE:
+            if len(value) <= sliced.PIECE:
                 size += len(value)
                 continue
             stub = stubs[place] = yield from stub_in_steps(value)
@@ -350,7 +350,7 @@ class RocksEngine:
         if stubs or self._large:
             batch = self._large.batch(batch, stubs)
         writes = self._prepared(batch)
-        if size > copies.PIECE:
+        if size > sliced.PIECE:
             yield
         self._write(writes)
 

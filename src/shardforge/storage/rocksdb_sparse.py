@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb_options import until
-from shardforge.turns import breathe
 
 REMOVED_MAX: Final = 512
 _GAVE_UP: Final = "Too many internal keys skipped"

@@ -20,8 +20,8 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
 from shardforge.errors import StorageError
+from shardforge.scheduler import sliced
 from shardforge.storage.valuecodec import (
     Convert,
     Fixed,
@@ -111,7 +111,7 @@ class _Encoding:
             end += len(part)
             places.append(end)
         header = self._pack(self._number, self._no_nulls, *places)
-        return copies.joined([header, *parts]) if end > copies.PIECE else header + b"".join(parts)
+        return sliced.joined([header, *parts]) if end > sliced.PIECE else header + b"".join(parts)
 
     def _with_nulls(self, values: Sequence[Any]) -> bytes:
         places = list(self._fixed_of(values))
@@ -129,7 +129,7 @@ class _Encoding:
             end += len(part)
             places.append(end)
         header = self._pack(self._number, null_bitmap(values).to_bytes(len(self._no_nulls), "little"), *places)
-        return copies.joined([header, *parts]) if end > copies.PIECE else header + b"".join(parts)
+        return sliced.joined([header, *parts]) if end > sliced.PIECE else header + b"".join(parts)
 
 
 # ---- decoding ------------------------------------------------------------------------------------
@@ -219,7 +219,7 @@ class _Decoding:
                 values[slot] = from_packed(values[slot])
             for start, end, decode_value in self._variables:
                 at = values[start] if start >= 0 else self._first_byte
-                values.append(decode_value(copies.part(data, at, values[end])))
+                values.append(decode_value(sliced.part(data, at, values[end])))
             values += self._extras
             return self._ordered(values)
         except (struct.error, ValueError, ArithmeticError) as error:
@@ -234,7 +234,7 @@ class _Decoding:
                 values.append(None)
             else:
                 at = values[start] if start >= 0 else self._first_byte
-                values.append(decode_value(copies.part(data, at, values[end])))
+                values.append(decode_value(sliced.part(data, at, values[end])))
         values += self._extras
         for position, slot in self._fixed_slots:
             if nulls >> position & 1:

@@ -21,13 +21,13 @@ from json.encoder import encode_basestring
 from math import prod
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
-from shardforge.chunks import CHUNK, frozen
-from shardforge.copies import STRETCH
 from shardforge.errors import unsupported
 from shardforge.json_texts import json_string, lexemes_text, pairs_text
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import CHUNK, frozen
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import ROWS, breathe, each
 
 Convert = Callable[[Any], Any]
 
@@ -148,7 +148,7 @@ def _decode_pairs(data: bytes) -> Sequence[tuple[str, str | None]]:
 
 
 def _encode_lexemes(vector: Any) -> bytes:
-    return copies.encoded(lexemes_text(vector, ","))
+    return sliced.encoded(lexemes_text(vector, ","))
 
 
 def _decode_lexemes(data: bytes) -> Sequence[tuple[str, tuple[int, ...]]]:
@@ -177,10 +177,10 @@ def _json_text(tree: Any) -> str:
             members: Sequence[str] = [f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items()]
         else:  # a long one, which breathes
             members = frozen(f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items())
-        return copies.enclosed("{", members, ",", "}")
+        return sliced.enclosed("{", members, ",", "}")
     if isinstance(tree, (list, tuple)):
         items = list(map(_json_text, tree)) if len(tree) <= ROWS else frozen(map(_json_text, each(tree)))
-        return copies.enclosed("[", items, ",", "]")
+        return sliced.enclosed("[", items, ",", "]")
     raise AssertionError(f"a jsonb tree holds no {type(tree).__name__}")
 
 
@@ -190,11 +190,11 @@ _parse_json: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, st
 
 
 def _json_tree(data: bytes) -> Any:
-    return _parse_json(data.decode()) if len(data) <= _LARGE_JSON else _Classes.long_json(copies.decoded(data))
+    return _parse_json(data.decode()) if len(data) <= _LARGE_JSON else _Classes.long_json(sliced.decoded(data))
 
 
 def _encode_points(points: Any, head: bytes = b"") -> bytes:
-    return copies.joined([head, *[b"".join(starmap(_TWO_FLOATS.pack, some)) for some in copies.slices(points, CHUNK)]])
+    return sliced.joined([head, *[b"".join(starmap(_TWO_FLOATS.pack, some)) for some in sliced.slices(points, CHUNK)]])
 
 
 def _decode_points(data: bytes, start: int = 0) -> Any:
@@ -210,18 +210,18 @@ def _decode_cube(data: bytes) -> Any:
     return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
 
 
-_TEXT: Final = Variable(copies.encoded, copies.decoded)
+_TEXT: Final = Variable(sliced.encoded, sliced.decoded)
 _VARIABLE: Final[dict[str, Variable]] = {
     "text": _TEXT,
     "bpchar": _TEXT,
     "json": _TEXT,
     "citext": _TEXT,
     "tsvector": Variable(_encode_lexemes, _decode_lexemes),
-    "hstore": Variable(lambda value: copies.encoded(pairs_text(value)), _decode_pairs),
+    "hstore": Variable(lambda value: sliced.encoded(pairs_text(value)), _decode_pairs),
     "bytea": Variable(bytes, bytes),
     "numeric": Variable(lambda value: str(value).encode(), _decode_numeric),
     "jsonb": Variable(
-        lambda value: copies.encoded(_json_text(value.value)), lambda data: _Classes.jsonb(_json_tree(data))
+        lambda value: sliced.encoded(_json_text(value.value)), lambda data: _Classes.jsonb(_json_tree(data))
     ),
     "path": Variable(
         lambda path: _encode_points(path[1], bytes((path[0],))),
@@ -266,7 +266,7 @@ def _array(element: int) -> Variable:
         has_nulls = None in elements
         head = _ARRAY_HEAD.pack(len(dims), has_nulls)
         head += struct.pack(f"<{2 * len(dims)}i", *dims, *lower)
-        return copies.joined([head, _null_bits(elements) if has_nulls else b"", *encode_all(elements)])
+        return sliced.joined([head, _null_bits(elements) if has_nulls else b"", *encode_all(elements)])
 
     def decode(data: bytes) -> Any:
         count, has_nulls = _ARRAY_HEAD.unpack_from(data)
@@ -340,7 +340,7 @@ def _multirange(ranges: Variable) -> Variable:
         (count,) = _COUNT.unpack_from(data)
         return decode_all(data, _COUNT.size, count, b"")
 
-    return Variable(lambda value: copies.joined([_COUNT.pack(len(value)), *encode_all(value)]), decode)
+    return Variable(lambda value: sliced.joined([_COUNT.pack(len(value)), *encode_all(value)]), decode)
 
 
 # ---- composite values: count:2 size of the names:2 types:4* ends of the fields:4* names, null bitmap, fields ---------
@@ -387,7 +387,7 @@ ItemsDecode = Callable[[bytes, int, int, bytes], Sequence[Any]]
 def _null_bits(items: Sequence[Any]) -> bytes:
     """As `null_bitmap`, for many values."""
     return b"".join(
-        [null_bitmap(some).to_bytes((len(some) + 7) // 8, "little") for some in copies.slices(items, CHUNK)]
+        [null_bitmap(some).to_bytes((len(some) + 7) // 8, "little") for some in sliced.slices(items, CHUNK)]
     )
 
 
@@ -408,7 +408,7 @@ def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
 
     def encode(elements: Sequence[Any]) -> list[bytes]:
         pieces: list[bytes] = []
-        for some in copies.slices(elements, CHUNK):
+        for some in sliced.slices(elements, CHUNK):
             packed = [null if item is None else to_packed(item) if to_packed else item for item in some]
             pieces.append(b"".join(packed) if code.endswith("s") else struct.pack(f"<{len(packed)}{code}", *packed))
         return pieces
@@ -436,12 +436,12 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
 
     def encode(elements: Sequence[Any]) -> list[bytes]:
         heads, bodies, end = [], [], 0
-        for some in copies.slices(elements, CHUNK):
+        for some in sliced.slices(elements, CHUNK):
             pieces = [b"" if item is None else encode_item(item) for item in each(some)]
             _, *ends = accumulate(map(len, pieces), initial=end)
             end = ends[-1]
             heads.append(struct.pack(f"<{len(ends)}I", *ends))
-            bodies.append(copies.joined(pieces))
+            bodies.append(sliced.joined(pieces))
         return heads + bodies
 
     def decode(data: bytes, at: int, count: int, nulls: bytes) -> Sequence[Any]:
@@ -451,7 +451,7 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
             start = _COUNT.unpack_from(data, at + 4 * (first - 1))[0] if first else 0
             items = []
             for i, end in enumerate(struct.unpack_from(f"<{some}I", data, at + 4 * first)):
-                items.append(None if bitmap >> i & 1 else decode_item(copies.part(data, body + start, body + end)))
+                items.append(None if bitmap >> i & 1 else decode_item(sliced.part(data, body + start, body + end)))
                 start = end
                 breathe()
             return items

@@ -12,10 +12,11 @@ import logging
 from collections.abc import AsyncGenerator, Sequence
 from itertools import chain
 
-from shardforge.chunks import plain_pile
 from shardforge.errors import ConsensusError
-from shardforge.hashtables import distinct
 from shardforge.ports import Blocking
+from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.hashtables import distinct
+from shardforge.scheduler.yielding import each, paced
 from shardforge.shard.command import Begin, Collect, Intent, Outcome, Seal, decode_intent, file_name
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.replica import Replica
@@ -24,7 +25,6 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sorted_files import read_pairs
-from shardforge.turns import each, paced
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intents_in
 

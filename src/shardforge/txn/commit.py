@@ -28,15 +28,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import plain_pile
 from shardforge.errors import ConsensusError, TransactionError, disk_full, serialization_failure
 from shardforge.ids import META_SHARD, Timestamp
-from shardforge.keytables import KEYS_MAX
+from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.keytables import KEYS_MAX
+from shardforge.scheduler.yielding import in_turns
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.weights import fits_one_command, size_of
 from shardforge.storage.damage import DamageError
-from shardforge.turns import in_turns
 from shardforge.txn.commit_part import CommitPart
 from shardforge.txn.loaded import link, reserve, stage
 from shardforge.txn.participant import PLACE_BYTES, Participant

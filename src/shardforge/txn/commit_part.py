@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
-from shardforge.chunks import in_order, plain_pile
 from shardforge.ids import Timestamp, TxnId
-from shardforge.keytables import KEYS_MAX
+from shardforge.scheduler.chunks import in_order, plain_pile
+from shardforge.scheduler.keytables import KEYS_MAX
+from shardforge.scheduler.yielding import each
 from shardforge.shard.command import KeyValue
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.weights import COMMAND_BYTES_MAX, chunks, largest_value
-from shardforge.turns import each
 from shardforge.txn.participant import PLACE_BYTES, Participant
 
 

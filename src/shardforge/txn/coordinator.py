@@ -15,7 +15,8 @@ from typing import Any, Protocol
 from shardforge.errors import ConsensusError, QueryError, StorageError, disk_full
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import bury, paced
 from shardforge.shard.command import Clear, Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
@@ -23,7 +24,6 @@ from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
-from shardforge.turns import bury, paced
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.fences import Fences
 from shardforge.txn.locks import LockStrength

@@ -19,14 +19,14 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, MutableMapping, Sequence
 from typing import NamedTuple
 
-from shardforge.chunks import Pile, in_order
-from shardforge.hashtables import roomy
 from shardforge.ids import Timestamp
+from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import bury, each, in_turns, next_turn, parts
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Outline
-from shardforge.turns import bury, each, in_turns, next_turn, parts
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import moved, read_settled

@@ -23,8 +23,9 @@ from typing import NamedTuple
 from shardforge.errors import ConsensusError, StorageError
 from shardforge.ids import INFINITY, ShardId, Timestamp
 from shardforge.keys import prefix_end
-from shardforge.keytables import KeyTable
 from shardforge.ports import Clock
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import due, tried
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.replica import Replica
@@ -32,7 +33,6 @@ from shardforge.shard.router import Router
 from shardforge.shard.sweep import STONES_US, is_much, is_stone, sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
-from shardforge.turns import due, tried
 from shardforge.txn.history import pairs_in
 from shardforge.txn.holds import Holds
 from shardforge.txn.participant import Participant

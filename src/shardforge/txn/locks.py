@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
 from shardforge.ids import TxnId
-from shardforge.keytables import KeyTable
-from shardforge.turns import each
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import each
 
 
 class LockStrength(enum.IntEnum):

@@ -19,6 +19,7 @@ from typing import Final, Protocol
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
+from shardforge.scheduler.yielding import in_turns, paced
 from shardforge.shard.application import Prepared, nothing_prepared
 from shardforge.shard.command import (
     WINDOW_RECORD,
@@ -45,7 +46,6 @@ from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.large_values import STUB_BYTES, is_stub
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
-from shardforge.turns import in_turns, paced
 from shardforge.txn import fragments
 from shardforge.txn.locks import LockStrength, LockTable
 

@@ -13,7 +13,8 @@ from contextlib import aclosing
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import each, paced
 from shardforge.shard.command import Intent, decode_intent, intent_at
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
@@ -23,7 +24,6 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
 from shardforge.storage.large_values import is_stub
 from shardforge.storage.newest_cache import Entry
-from shardforge.turns import each, paced
 from shardforge.txn.participant import Participant
 from shardforge.txn.remote_filter import RemoteFilter
 

@@ -17,8 +17,8 @@ from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import frozen
 from shardforge.ids import Timestamp
+from shardforge.scheduler.chunks import frozen
 from shardforge.shard.command import KeyValue
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.storage import mvcc

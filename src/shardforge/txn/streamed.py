@@ -22,13 +22,13 @@ from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from shardforge.chunks import plain_pile
 from shardforge.errors import serialization_failure
 from shardforge.ids import META_SHARD, Timestamp, TxnId
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.command import KeyValue, Outcome, Prepare
 from shardforge.shard.weights import chunks, size_of
-from shardforge.turns import each, parts
 from shardforge.txn.loaded import UNREAD, Source
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intent_on

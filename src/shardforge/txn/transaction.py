@@ -15,15 +15,15 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequ
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import plain_pile
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.ids import Timestamp, TxnId
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import breathe, bury, each
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
-from shardforge.turns import breathe, bury, each
 from shardforge.txn.conditional_locks import lock_existing, lock_proposed, staying_row
 from shardforge.txn.loaded import Source
 from shardforge.txn.locks import LockStrength

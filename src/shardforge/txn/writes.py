@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
 
-from shardforge.chunks import in_order, plain_pile
 from shardforge.errors import QueryError
-from shardforge.keytables import KEYS_MAX, KeyTable
-from shardforge.turns import breathe, bury_tree, each, parts
+from shardforge.scheduler.chunks import in_order, plain_pile
+from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
+from shardforge.scheduler.yielding import breathe, bury_tree, each, parts
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""

@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from shardforge import copies, turns
 from shardforge.errors import (
     DatabaseError,
     QueryError,
@@ -19,6 +18,7 @@ from shardforge.errors import (
     too_deep,
     unsupported,
 )
+from shardforge.scheduler import sliced, yielding
 from shardforge.server.formats import ParameterDecoder, decoded
 from shardforge.server.grpc.access import Client, Credentials
 from shardforge.server.grpc.calls import Call
@@ -142,9 +142,9 @@ async def execute_transaction(
 
 async def _joined(pieces: Sequence[bytes]) -> bytes:
     async def work() -> bytes:
-        return copies.joined(pieces)
+        return sliced.joined(pieces)
 
-    return await turns.paced(work())
+    return await yielding.paced(work())
 
 
 async def _transaction(
@@ -248,7 +248,7 @@ class _Run:
 
         Returns a QueryResult, in pieces.
         """
-        return await self._guarded(sql, lambda: turns.paced(self._whole(sql, values, budget, own=own)))
+        return await self._guarded(sql, lambda: yielding.paced(self._whole(sql, values, budget, own=own)))
 
     async def _whole(self, sql: str, values: Sequence[Parameter], budget: Budget, *, own: bool) -> list[bytes]:
         session, loop = self._session, asyncio.get_running_loop()

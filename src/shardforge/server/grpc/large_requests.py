@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from shardforge import copies, turns
+from shardforge.scheduler import sliced, yielding
 from shardforge.server.grpc.requests import no_request, read
 from shardforge.server.grpc.values import LargeParameter, Parameter
 from shardforge.v1 import database_pb2 as pb
@@ -53,14 +53,14 @@ class _Field(NamedTuple):
 
 async def read_head(kind: type[M], data: bytes) -> M:
     """A request; of a large one all but its statements. Raises: NetworkError 08P01."""
-    if len(data) <= copies.PIECE:
+    if len(data) <= sliced.PIECE:
         return read(kind, data)
     return (await _divided(kind, data))[0]
 
 
 async def read_query(data: bytes) -> tuple[Any, Asked]:
     """An ExecuteQueryRequest and its statement. Raises: NetworkError 08P01."""
-    if len(data) <= copies.PIECE:
+    if len(data) <= sliced.PIECE:
         request = read(pb.ExecuteQueryRequest, data)
         return request, request
     head, fields = await _divided(pb.ExecuteQueryRequest, data)
@@ -69,7 +69,7 @@ async def read_query(data: bytes) -> tuple[Any, Asked]:
 
 async def read_transaction(data: bytes) -> tuple[Any, Sequence[Asked]]:
     """An ExecuteTransactionRequest and its statements. Raises: NetworkError 08P01."""
-    if len(data) <= copies.PIECE:
+    if len(data) <= sliced.PIECE:
         request = read(pb.ExecuteTransactionRequest, data)
         return request, request.statements
     head, fields = await _divided(pb.ExecuteTransactionRequest, data)
@@ -101,7 +101,7 @@ async def _paced(kind: type[Message], work: Callable[[], T]) -> T:
         return work()
 
     try:
-        return await turns.paced(worked())
+        return await yielding.paced(worked())
     except (DecodeError, UnicodeDecodeError):
         raise no_request(kind) from None
 
@@ -110,7 +110,7 @@ def _asked(data: bytes, fields: Iterator[_Field] | list[_Field], numbers: tuple[
     sql, parameters = "", []
     for field in fields:
         if field.number == numbers[0]:
-            sql = copies.decoded(copies.part(data, field.begin, field.end))
+            sql = sliced.decoded(sliced.part(data, field.begin, field.end))
         elif field.number == numbers[1]:
             parameters.append(_parameter(data, field))
     return _Asked(sql, parameters)
@@ -118,17 +118,17 @@ def _asked(data: bytes, fields: Iterator[_Field] | list[_Field], numbers: tuple[
 
 def _parameter(data: bytes, field: _Field) -> Parameter:
     """A Value; of a large one its bytes."""
-    if field.end - field.begin > copies.PIECE:
+    if field.end - field.begin > sliced.PIECE:
         for inner in _fields(data, field.begin, field.end):
             match inner.number:
                 case pb.Value.STRING_VALUE_FIELD_NUMBER:
-                    return LargeParameter("", copies.part(data, inner.begin, inner.end))
+                    return LargeParameter("", sliced.part(data, inner.begin, inner.end))
                 case pb.Value.BYTES_VALUE_FIELD_NUMBER:
-                    return LargeParameter("bytea", copies.part(data, inner.begin, inner.end), is_binary=True)
+                    return LargeParameter("bytea", sliced.part(data, inner.begin, inner.end), is_binary=True)
                 case pb.Value.TYPED_VALUE_FIELD_NUMBER:
                     parts = {one.number: one for one in _fields(data, inner.begin, inner.end)}
                     name, text = (
-                        b"" if (one := parts.get(number)) is None else copies.part(data, one.begin, one.end)
+                        b"" if (one := parts.get(number)) is None else sliced.part(data, one.begin, one.end)
                         for number in (pb.TypedValue.TYPE_FIELD_NUMBER, pb.TypedValue.TEXT_FIELD_NUMBER)
                     )
                     if name:
@@ -140,7 +140,7 @@ def _parameter(data: bytes, field: _Field) -> Parameter:
 def _fields(data: bytes, start: int, end: int) -> Iterator[_Field]:
     """The fields of a message that stands there. Raises: DecodeError."""
     while start < end:
-        turns.breathe()
+        yielding.breathe()
         tag, at = _varint(data, start, end)
         wire_type = tag & 7
         stop = at

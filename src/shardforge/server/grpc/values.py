@@ -9,13 +9,13 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type, output_function
-from shardforge.turns import breathe
 from shardforge.v1 import database_pb2 as pb
 
 TypeNamed = Callable[[str], int]
@@ -110,13 +110,13 @@ def _maker(oid: int, settings: Settings) -> Maker:
 
 
 def _text(value: str) -> pb.Value | list[bytes]:
-    if len(value) > copies.PIECE:
-        return delimited(pb.Value.STRING_VALUE_FIELD_NUMBER, [copies.encoded(value)])
+    if len(value) > sliced.PIECE:
+        return delimited(pb.Value.STRING_VALUE_FIELD_NUMBER, [sliced.encoded(value)])
     return pb.Value(string_value=value)
 
 
 def _data(value: bytes) -> pb.Value | list[bytes]:
-    if len(value) > copies.PIECE:
+    if len(value) > sliced.PIECE:
         return delimited(pb.Value.BYTES_VALUE_FIELD_NUMBER, [value])
     return pb.Value(bytes_value=value)
 

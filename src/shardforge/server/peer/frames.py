@@ -15,8 +15,8 @@ from typing import Final
 
 import google_crc32c
 
-from shardforge import copies
 from shardforge.errors import NetworkError
+from shardforge.scheduler import sliced
 
 HELLO: Final = 1
 REFUSAL: Final = 2
@@ -162,11 +162,11 @@ class FrameReader:
 
     def large_frame(self) -> tuple[bytes, list[bytes]]:
         """The header of the large frame, and its payload in pieces."""
-        return self._large, copies.divided(self._pieces, self._needed)[0]
+        return self._large, sliced.divided(self._pieces, self._needed)[0]
 
     def behind_large(self) -> list[Frame]:
         """Drop the large frame; the whole ones behind it. Raises NetworkError 08P01."""
-        rest = copies.divided(self._pieces, self._needed)[1]
+        rest = sliced.divided(self._pieces, self._needed)[1]
         self._large, self._pieces, self._held = b"", [], 0
         return self._cut(b"".join(rest))
 

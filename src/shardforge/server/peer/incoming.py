@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import cast
 
-from shardforge.copies import gathered
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
+from shardforge.scheduler.sliced import gathered
 from shardforge.server.peer import frames
 from shardforge.server.peer.codec import HELLO_BYTES_MAX, encode_error
 from shardforge.server.peer.frames import FrameReader

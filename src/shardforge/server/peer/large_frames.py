@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.server.peer import frames
 from shardforge.server.peer.frames import Frame, FrameReader
 
@@ -42,6 +42,6 @@ def join_large(
 def joined(header: bytes, payload: list[bytes]) -> Large:
     """A frame of these pieces. Its body is copied once. Raises NetworkError when it was damaged on its way."""
     kind = frames.checked_kind(header, (piece for piece in payload))  # compiled code alone keeps the interpreter
-    first = b"".join(copies.divided(payload, frames.BEFORE_BODY_BYTES_MAX)[0])
+    first = b"".join(sliced.divided(payload, frames.BEFORE_BODY_BYTES_MAX)[0])
     start = frames.body_start(kind, first)
-    return kind, first[:start], b"".join(copies.divided(payload, start)[1])
+    return kind, first[:start], b"".join(sliced.divided(payload, start)[1])

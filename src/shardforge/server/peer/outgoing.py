@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import cast
 
-from shardforge.copies import gathered
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
+from shardforge.scheduler.sliced import gathered
 from shardforge.server.peer import frames
 from shardforge.server.peer.codec import decode_error
 from shardforge.server.peer.frames import FrameReader

@@ -11,9 +11,9 @@ from functools import lru_cache
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import breathe
 from shardforge.server.formats import IN_PIECES, LARGE_BYTES
 from shardforge.server.pgwire.routines import source_of
-from shardforge.turns import breathe
 
 _INT16 = struct.Struct("!h").pack
 _INT32 = struct.Struct("!i").pack

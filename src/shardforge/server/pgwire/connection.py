@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import cast
 
-from shardforge.endings import followed_by
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.ids import NodeId
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import PARK
 from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire import backend, frontend

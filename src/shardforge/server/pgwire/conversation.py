@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from shardforge import turns
-from shardforge.endings import followed_by
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
+from shardforge.scheduler import yielding
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
@@ -124,7 +124,9 @@ class Conversation:
                     await output.drained()
                 elif self._now_ns() > self._turn_ends:
                     if self._turn_ends:
-                        await (turns.next_turn() if len(self._connection.coming) > TURN_MESSAGES else asyncio.sleep(0))
+                        await (
+                            yielding.next_turn() if len(self._connection.coming) > TURN_MESSAGES else asyncio.sleep(0)
+                        )
                     self._turn_ends = self._now_ns() + TURN_NS
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it
@@ -174,7 +176,7 @@ class Conversation:
 
         The flow goes on with one that has to wait, that takes long, or that has failed.
         """
-        return turns.tried(self._answer_first, messages)
+        return yielding.tried(self._answer_first, messages)
 
     def _answer_first(self, messages: Sequence[frontend.Message]) -> int:
         if not self._listening or self._skipping:
@@ -195,7 +197,7 @@ class Conversation:
                     continue
                 if kind == TERMINATE or self.ending or self.wants_index:
                     return count
-                begun = turns.begun(Begun, self._carry_out(kind, body))
+                begun = yielding.begun(Begun, self._carry_out(kind, body))
                 if not begun.ended:
                     self._begun = begun
                     return count
@@ -316,11 +318,11 @@ class Conversation:
             declined = len(body) > LARGE_BYTES
             if not declined:
                 try:
-                    done = turns.tried(handler, body)
-                except turns.DeclinedError:
+                    done = yielding.tried(handler, body)
+                except yielding.DeclinedError:
                     declined = True
             if declined:
-                done = await turns.in_turns(handler, body)
+                done = await yielding.in_turns(handler, body)
         if not done:
             await self._carry_out(kind, body)
 
@@ -331,10 +333,10 @@ class Conversation:
             if self._extended.is_brief(name):
                 await self._execute(name, rows_max)
             else:
-                await turns.paced(self._execute(name, rows_max))
+                await yielding.paced(self._execute(name, rows_max))
         elif kind == QUERY:
             large = len(body) > LARGE_BYTES
-            text = await turns.in_turns(frontend.read_query, body) if large else frontend.read_query(body)
+            text = await yielding.in_turns(frontend.read_query, body) if large else frontend.read_query(body)
             await self._simple_query(text)
             self._ready()
         elif kind == SYNC:
@@ -344,9 +346,9 @@ class Conversation:
         elif kind == CLOSE:
             await self._extended.close(*frontend.read_target(body))
         elif kind == BIND:
-            await turns.paced(self._extended.bind(body))
+            await yielding.paced(self._extended.bind(body))
         elif kind == FUNCTION_CALL:
-            for piece in await turns.paced(answer_call(self.session, self._parameters, body)):
+            for piece in await yielding.paced(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self._ready()
         elif kind == NAMES and self._asides is not None:
@@ -445,14 +447,14 @@ class Conversation:
         session.begin_statement(text)
         known = self._known(text)
         if known is None or not self._run_now(known):
-            await turns.paced(self._script(text))
+            await yielding.paced(self._script(text))
         await self._finish_batch()
 
     def _known(self, text: str) -> Prepared | None:
         """The statement from the plan cache; None also when its literals take long to read."""
         try:
-            return turns.tried(self.session.cached, text)
-        except turns.DeclinedError:
+            return yielding.tried(self.session.cached, text)
+        except yielding.DeclinedError:
             return None
 
     def _run_now(self, prepared: Prepared) -> bool:
@@ -462,9 +464,9 @@ class Conversation:
         begun = perf_counter()
         self._kind = prepared.kind
         try:
-            if not turns.tried(self._answer_query, prepared):
+            if not yielding.tried(self._answer_query, prepared):
                 return False
-        except turns.DeclinedError:
+        except yielding.DeclinedError:
             return False
         self._log.done(self.session, prepared.kind, perf_counter() - begun)
         return True

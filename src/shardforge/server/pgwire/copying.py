@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from shardforge.endings import followed_by
 from shardforge.errors import NetworkError, QueryError
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import parts
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
 from shardforge.sql.session.outcome import CopyIn, CopyOut
-from shardforge.turns import parts
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

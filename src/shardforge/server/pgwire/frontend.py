@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
-from shardforge import copies
 from shardforge.errors import NetworkError
+from shardforge.scheduler import sliced
 from shardforge.server.formats import LARGE_BYTES
 
 SSL_REQUEST = 80877103
@@ -95,11 +95,11 @@ class MessageReader:
 
     def large_body(self) -> list[bytes]:
         """The body of the large message, in pieces."""
-        return copies.divided(self._pieces, self._needed)[0]
+        return sliced.divided(self._pieces, self._needed)[0]
 
     def take_large(self, body: bytes) -> list[Message]:
         """The large message, and the whole ones behind it. Raises NetworkError 08P01 for an impossible length."""
-        kind, (_, rest) = self._large[0], copies.divided(self._pieces, self._needed)
+        kind, (_, rest) = self._large[0], sliced.divided(self._pieces, self._needed)
         self._large, self._pieces, self._held = b"", [], 0
         return [(kind, body), *self._cut(b"".join(rest))]
 
@@ -170,7 +170,7 @@ class MessageReader:
 
 def _text(raw: bytes) -> str:
     try:
-        return copies.decoded(raw)
+        return sliced.decoded(raw)
     except UnicodeDecodeError as error:
         byte = raw[error.start]
         raise NetworkError(f'invalid byte sequence for encoding "UTF8": 0x{byte:02x}', "22021") from None
@@ -180,7 +180,7 @@ def _string(body: bytes, offset: int) -> tuple[str, int]:
     end = body.find(b"\0", offset)
     if end < 0:
         raise malformed("a string without its terminator")
-    return _text(copies.part(body, offset, end)), end + 1
+    return _text(sliced.part(body, offset, end)), end + 1
 
 
 class Startup(NamedTuple):
@@ -282,7 +282,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
             end = at + length
             if end > len(body):
                 raise malformed("a parameter longer than its message")
-            values.append(copies.part(body, at, end))
+            values.append(sliced.part(body, at, end))
             at = end
     except IndexError:
         raise malformed("a Bind message that ends early") from None
@@ -350,7 +350,7 @@ def read_function_call(body: bytes) -> FunctionCall:
                 continue
             if at + length > len(body):
                 raise malformed("an argument longer than its message")
-            arguments.append(copies.part(body, at, at + length))
+            arguments.append(sliced.part(body, at, at + length))
             at += length
         (result_format,) = _COUNT.unpack_from(body, at)
     except struct.error:

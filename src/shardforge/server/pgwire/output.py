@@ -10,8 +10,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from shardforge import copies
 from shardforge.errors import DatabaseError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
@@ -20,7 +21,6 @@ from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.types.encodings import UTF8
-from shardforge.turns import breathe
 
 if TYPE_CHECKING:
     from shardforge.telemetry import Telemetry
@@ -108,7 +108,7 @@ class Output:
         if due != len(pieces) and self._size <= WRITE_BYTES:
             rest = pieces[due:]
             del pieces[due:]
-        joined = copies.gathered(pieces, self._size)
+        joined = sliced.gathered(pieces, self._size)
         self._pieces = rest
         self._size = sum(map(len, rest)) if rest else 0
         self._due = 0
@@ -165,7 +165,7 @@ class Output:
 
     async def _send_slowly(self) -> None:
         """Write what is queued, a part only when the client has taken those before: TLS encrypts each at once."""
-        pieces = copies.gathered(self._pieces, self._size)
+        pieces = sliced.gathered(self._pieces, self._size)
         self._pieces, self._size, self._due = [], 0, 0
         self._amid = True
         parts = iter(

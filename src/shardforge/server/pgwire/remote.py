@@ -15,8 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from shardforge import turns
 from shardforge.errors import DatabaseError
+from shardforge.scheduler import yielding
 from shardforge.server.formats import LARGE_BYTES, decoded
 from shardforge.server.pgwire import backend, frontend, replay
 from shardforge.server.pgwire.conversation import (
@@ -520,7 +520,7 @@ class RemoteConversation(Conversation):
 
     async def _simple_query(self, text: str) -> None:
         self._check_text()
-        known = self.session.cached(text) or await turns.in_turns(self._prepared, text)
+        known = self.session.cached(text) or await yielding.in_turns(self._prepared, text)
         if known is None or known.parameter_types or not self._remote.takes(known):
             raise LeaderNeededError
         self._bound, self._portal_here = None, False

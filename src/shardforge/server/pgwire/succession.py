@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from shardforge.endings import undone_by
 from shardforge.errors import ConsensusError
+from shardforge.scheduler.cleanup import undone_by
 from shardforge.server.pgwire.attachment import session_anew
 from shardforge.server.pgwire.frontend import parse_body
 from shardforge.server.pgwire.journal import Journal

@@ -13,10 +13,11 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final, Protocol, cast
 
-from shardforge.copies import gathered
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.packing import packed
+from shardforge.scheduler.packing import packed
+from shardforge.scheduler.sliced import gathered
+from shardforge.scheduler.yielding import in_turns
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP, USE
@@ -32,7 +33,6 @@ from shardforge.sql.remote.messages import (
     unpack_answer,
 )
 from shardforge.sql.remote.transaction import LeaderLostError
-from shardforge.turns import in_turns
 
 GIVE_UP_SECONDS: Final = 5.0
 """How long a step that is cancelled may take until the leader has said how it ended."""

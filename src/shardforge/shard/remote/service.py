@@ -17,6 +17,7 @@ from msgspec import Struct
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Network
+from shardforge.scheduler.yielding import DeclinedError, in_turns, tried
 from shardforge.shard.command import Begin, Command, Outcome, Run
 from shardforge.shard.host import Host
 from shardforge.shard.remote import calls
@@ -48,7 +49,6 @@ from shardforge.shard.sweep import sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Pair
 from shardforge.storage.large_values import is_stub
-from shardforge.turns import DeclinedError, in_turns, tried
 
 ROWS_BYTES_MAX = 1 << 20
 """A scan's answer is sent once it has so many bytes of rows."""

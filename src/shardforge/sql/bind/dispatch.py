@@ -10,9 +10,9 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Expression
-from shardforge.turns import breathe
 
 Handler: TypeAlias = Callable[[Scope, Node], Expression]
 _handlers: dict[str, Handler] = {}

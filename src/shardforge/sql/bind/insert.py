@@ -13,8 +13,9 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.bind.arrays import bind_row_items
 from shardforge.sql.bind.casts import coerce_boolean, resolve_unknown
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -60,7 +61,6 @@ from shardforge.sql.bind.with_clause import bind_with, wrap_with
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.parse.literal_rows import LiteralRows
 from shardforge.sql.types import oids
-from shardforge.turns import breathe, each
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
 

@@ -11,6 +11,7 @@ from functools import partial, reduce
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind.casts import ASSIGNMENT, IMPLICIT, REG_TYPES, depends_on_now
 from shardforge.sql.bind.pathways import Coercion, Pathway, array_type_of, common_type, element_of, pathway
@@ -22,7 +23,6 @@ from shardforge.sql.parse.literal_rows import NAME, Default, LiteralRows, Number
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion, input_function, is_row_type
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
 
 _UNNEST: Final = 2331
 _AT_ONCE: Final = 1000

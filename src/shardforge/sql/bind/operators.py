@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import polymorphic
 from shardforge.sql.bind.arrays import bind_row_items
@@ -55,7 +56,6 @@ from shardforge.sql.functions.system_columns import xid_of
 from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
-from shardforge.turns import parts
 
 # ---------------------------------------------------------------- one operator
 

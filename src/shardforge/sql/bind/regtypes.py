@@ -9,9 +9,10 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from shardforge import copies
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
@@ -23,7 +24,6 @@ from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 from shardforge.storedtypes import is_composite
-from shardforge.turns import breathe
 
 _BARE: Final = re.compile(r'[^."\s]*+')
 
@@ -40,8 +40,8 @@ def split_name(text: str) -> list[str]:
         if i < len(text) and text[i] == '"':
             part, i = quoted_name(text, i)
         else:
-            start, i = i, copies.run_end(_BARE, text, i)
-            part = copies.changed(copies.cut(text, start, i), str.lower)
+            start, i = i, sliced.run_end(_BARE, text, i)
+            part = sliced.changed(sliced.cut(text, start, i), str.lower)
         if not part:
             raise QueryError("invalid name syntax", "42602")
         parts.append(abridged(part))
@@ -55,7 +55,7 @@ def split_name(text: str) -> list[str]:
 
 
 def _dotted(parts: list[str]) -> str:
-    return abridged(copies.enclosed("", parts, ".", ""))
+    return abridged(sliced.enclosed("", parts, ".", ""))
 
 
 def _relation(shared: Shared, text: str) -> int:
@@ -117,16 +117,16 @@ def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
 
 def _name_and_rest(text: str) -> tuple[str, str]:
     """What stands before the first left parenthesis, and behind it."""
-    at = copies.find(text, "(")
-    return (text, "") if at < 0 else (copies.cut(text, 0, at), copies.trimmed(copies.cut(text, at + 1, len(text))))
+    at = sliced.find(text, "(")
+    return (text, "") if at < 0 else (sliced.cut(text, 0, at), sliced.trimmed(sliced.cut(text, at + 1, len(text))))
 
 
 def _procedure(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     if not rest.endswith(")"):
         raise QueryError("expected a left parenthesis", "22P02")
-    inner = copies.trimmed(copies.cut(rest, 0, len(rest) - 1))
-    types = frozen(_type(shared, part) for part in copies.split(inner, ",")) if inner else ()
+    inner = sliced.trimmed(sliced.cut(rest, 0, len(rest) - 1))
+    types = frozen(_type(shared, part) for part in sliced.split(inner, ",")) if inner else ()
     for row in _functions(shared, split_name(name)):
         if row.proargtypes == types:
             return row.oid
@@ -141,7 +141,7 @@ def _check_schema(shared: Shared, name: str) -> None:
 
 def _operators(text: str) -> Sequence[pgdata.OperatorRow]:
     """The operators that a name may mean. All are in pg_catalog."""
-    schema, _, name = abridged(copies.trimmed(text)).rpartition(".")
+    schema, _, name = abridged(sliced.trimmed(text)).rpartition(".")
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
 
 
@@ -159,8 +159,8 @@ def _operator(shared: Shared, text: str) -> int:
 
 def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
-    operands = copies.split(copies.cut(rest, 0, len(rest) - rest.endswith(")")), ",")
-    wanted = frozen(0 if copies.trimmed(part)[:5].lower() == "none" else _type(shared, part) for part in operands)
+    operands = sliced.split(sliced.cut(rest, 0, len(rest) - rest.endswith(")")), ",")
+    wanted = frozen(0 if sliced.trimmed(part)[:5].lower() == "none" else _type(shared, part) for part in operands)
     for row in _operators(name):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
@@ -192,7 +192,7 @@ def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Sha
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.silent or shared.catalog is None:
-            return own(abridged(copies.trimmed(text)))
+            return own(abridged(sliced.trimmed(text)))
         return object_named(shared.catalog, kind, split_name(text), shared.env.search_path).id
 
     return look_up

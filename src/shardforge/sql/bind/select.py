@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind.arrays import bind_row_items
 from shardforge.sql.bind.casts import (
     choose_common_type,
@@ -55,7 +56,6 @@ from shardforge.sql.bind.tree import (
 from shardforge.sql.bind.walk import columns_of, has_set, nodes, references
 from shardforge.sql.bind.windows import define_windows
 from shardforge.sql.types import oids
-from shardforge.turns import parts
 
 ONE_ROW = Values((), ((),))
 

@@ -8,9 +8,9 @@ from dataclasses import fields, is_dataclass, replace
 from itertools import chain
 from typing import Any, get_args
 
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
-from shardforge.turns import breathe, parts
 
 EXPRESSIONS: tuple[type, ...] = (
     *get_args(tree.Expression),

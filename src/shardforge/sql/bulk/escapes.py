@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.encodings import decode
-from shardforge.turns import breathe
 
 _NUMBERED = re.compile(r"\\(?:[0-7]|x[0-9A-Fa-f])")
 _ESCAPED = re.compile(rb"\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|(.?))", re.DOTALL)

@@ -14,9 +14,9 @@ from typing import Final
 
 from shardforge.ids import Timestamp
 from shardforge.keys import prefix_end
+from shardforge.scheduler.yielding import each, in_turns
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
-from shardforge.turns import each, in_turns
 from shardforge.txn.coordinator import (
     Coordinator,
     Isolation,

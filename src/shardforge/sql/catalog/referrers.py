@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
-from shardforge.turns import breathe
 
 
 class Referrers:

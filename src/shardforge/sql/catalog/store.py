@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.endings import followed_by
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.ports import Clock
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     DEFAULT_CTYPE,

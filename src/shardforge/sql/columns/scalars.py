@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.columns import functions
@@ -23,7 +24,6 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import element_of
-from shardforge.turns import breathe, parts
 
 LIST_MAX: Final = 10_000
 """Values of a list that is written out for DuckDB."""

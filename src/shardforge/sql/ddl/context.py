@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, TransactionError, unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
@@ -46,7 +47,6 @@ from shardforge.sql.ddl import authority
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.types.base import TypeSettings
 from shardforge.storedtypes import ROW_OIDS
-from shardforge.turns import breathe
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind.families import descendants
 from shardforge.sql.catalog.collations import own_oid
@@ -58,7 +59,6 @@ from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
-from shardforge.turns import breathe
 
 WORD = {Table: "table", View: "view", Sequence: "sequence"}
 

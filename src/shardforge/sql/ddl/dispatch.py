@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
@@ -52,7 +53,6 @@ from shardforge.sql.ddl.text_search import alter_configuration, alter_dictionary
 from shardforge.sql.ddl.triggers import create_trigger
 from shardforge.sql.ddl.truncate import truncate
 from shardforge.sql.ddl.view_ddl import create_view
-from shardforge.turns import breathe
 
 Run = Callable[[Ddl, Node], Awaitable[str]]
 ATTEMPTS_MAX: Final = 1000

@@ -14,13 +14,13 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, strings
 from shardforge.sql.ddl.user_types import altered_type, creation_place, refuse_viewed, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
 from shardforge.storedtypes import ENUM_OIDS
-from shardforge.turns import each
 
 LABEL_BYTES_MAX = 63
 

@@ -9,9 +9,10 @@ from collections.abc import MutableMapping, Sequence
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.hashtables import roomy
 from shardforge.ids import TableId
 from shardforge.keys import is_shape
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.bind.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
@@ -31,7 +32,6 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import families
 from shardforge.storedtypes import range_of, subtype_of
-from shardforge.turns import breathe, each
 
 _OF_RANGES: Final = ("=", "&&", "-|-")
 _OF_SHAPES: Final = ("~=", "&&")

@@ -11,9 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
-from shardforge.hashtables import table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import table_for
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Index, Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -30,7 +31,6 @@ from shardforge.sql.ddl.view_query import resolve_query, stored_text
 from shardforge.sql.execute.context import Run, portions
 from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.plan.changes import ChangePlanner
-from shardforge.turns import each
 
 COMPUTED: Final = "computed"
 """Marks a RangeVar that means the rows of a materialized view's query, or a table as the target that the

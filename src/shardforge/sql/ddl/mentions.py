@@ -12,6 +12,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import TypeVar
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.descriptors import (
     Column,
     CompositeType,
@@ -34,7 +35,6 @@ from shardforge.sql.catalog.typenames import (
     types_of,
 )
 from shardforge.sql.stored.rules import ruled
-from shardforge.turns import breathe
 
 T = TypeVar("T")
 _ID = attrgetter("id")

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.keys import can_be_key, is_shape
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.collations import is_loose
 from shardforge.sql.catalog.descriptors import (
     ROWID_COLUMN,
@@ -46,7 +47,6 @@ from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
 from shardforge.storedtypes import RECORD_OIDS
-from shardforge.turns import breathe
 
 INT8 = 20
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.typenames import WrittenType, type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
@@ -23,7 +24,6 @@ from shardforge.sql.types.registry import (
     typmod_in,
 )
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
-from shardforge.turns import breathe
 
 SERIALS: Final = {
     "serial": 23,

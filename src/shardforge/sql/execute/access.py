@@ -7,6 +7,7 @@ from itertools import product
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, Span
@@ -15,7 +16,6 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_express
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.rowwriter import picker, row_codec, row_facts, stored_positions
 from shardforge.sql.plan.nodes import Access, Bound, Match
-from shardforge.turns import parts
 
 Pair: TypeAlias = tuple[bytes, bytes]
 Pairs: TypeAlias = list[Pair]

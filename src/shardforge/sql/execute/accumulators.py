@@ -10,6 +10,7 @@ from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row
@@ -21,7 +22,6 @@ from shardforge.sql.execute.sorting import order_key
 from shardforge.sql.functions.aggregates import AggregateImplementation, aggregate
 from shardforge.sql.functions.ordered_set import hypothetical_set
 from shardforge.sql.types.registry import format_type
-from shardforge.turns import breathe, parts
 
 COLLECTED_BYTES: Final = 400
 """About the memory of one collected row."""

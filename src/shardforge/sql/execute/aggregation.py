@@ -11,7 +11,8 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from contextlib import ExitStack, aclosing
 from typing import Any, Final
 
-from shardforge.hashtables import roomy
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, accumulator
@@ -21,7 +22,6 @@ from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import project_function
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import breathe, each, parts
 
 STATE_BYTES: Final = 200
 

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
-from shardforge.hashtables import key_set
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
@@ -26,7 +27,6 @@ from shardforge.sql.execute.rows import row_function
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each
 
 REMEMBERED_MAX = 10_000
 ROWS_OF_A_RUN = 20

@@ -6,8 +6,9 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.narrowing import FINDERS, relations_with
@@ -21,7 +22,6 @@ from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
 
 _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
 """psql's pattern for a name without wildcards."""

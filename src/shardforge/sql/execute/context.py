@@ -13,7 +13,8 @@ from sys import getsizeof
 from typing import Any, Protocol, TypeVar
 
 from shardforge.errors import QueryError
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import bury, due, each
 from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
@@ -22,7 +23,6 @@ from shardforge.sql.execute.deferral import Deferral, Pending
 from shardforge.sql.execute.spill import SpillFile, SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
-from shardforge.turns import bury, due, each
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
 Row = tuple[Any, ...]

@@ -13,14 +13,14 @@ from contextlib import AsyncExitStack, aclosing
 from typing import Any, Final, NamedTuple, TypeVar
 
 from shardforge.errors import QueryError
-from shardforge.hashtables import roomy
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.rowwriter import picker
-from shardforge.turns import breathe
 
 T = TypeVar("T")
 

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from shardforge.chunks import Pile
-from shardforge.hashtables import table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import table_for
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.execute.constraints import unique_violation
 from shardforge.sql.execute.context import Row, Run
@@ -22,7 +23,6 @@ from shardforge.sql.execute.due_checks import DueChecks
 from shardforge.sql.execute.exclusions import Exclusion
 from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.nodes import TableChange
-from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

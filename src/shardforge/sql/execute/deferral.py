@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from shardforge.turns import each
+from shardforge.scheduler.yielding import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.context import Run

@@ -10,8 +10,9 @@ from contextlib import aclosing
 from operator import itemgetter
 from typing import Any
 
-from shardforge.chunks import frozen
-from shardforge.hashtables import roomy
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
 from shardforge.sql.execute.merge_sort import MergeSort
@@ -19,7 +20,6 @@ from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import key_function, row_key_function
-from shardforge.turns import breathe
 
 _NUMBER = itemgetter(0)
 

@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from dataclasses import dataclass
 from typing import Any
 
-from shardforge.hashtables import roomy
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.deferral import Deferrable, Pending
-from shardforge.turns import each
 
 Check = Callable[[Mapping[Any, Any], Run], Awaitable[None]]
 

@@ -17,10 +17,11 @@ from contextlib import aclosing
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from shardforge.chunks import Pile, in_order
 from shardforge.errors import QueryError
-from shardforge.hashtables import key_set, table_for
 from shardforge.keys import is_shape
+from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.hashtables import key_set, table_for
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, column_of, equal_places, guard_of
@@ -33,7 +34,6 @@ from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import output_function, sort_key
 from shardforge.sql.types.values import Range
 from shardforge.storedtypes import subtype_of
-from shardforge.turns import breathe, each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

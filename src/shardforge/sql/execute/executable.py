@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
-from shardforge.keytables import KeyTable
+from shardforge.scheduler.keytables import KeyTable
 from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
 from shardforge.sql.execute.accumulators import Accumulator, accumulator, keeps_nothing
@@ -24,7 +25,6 @@ from shardforge.sql.execute.rows import RowsFunction, may_wait, row_function
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import sorter
 from shardforge.sql.plan import nodes
-from shardforge.turns import DeclinedError, tried
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 

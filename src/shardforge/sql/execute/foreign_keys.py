@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
-from shardforge.hashtables import table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import table_for
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.execute.constraints import shown_key
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.due_checks import DueChecks
@@ -21,7 +22,6 @@ from shardforge.sql.execute.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.nodes import Referenced, TableChange
-from shardforge.turns import each, parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 from shardforge.txn.loaded import UNREAD
 

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from typing import Any, NamedTuple, TypeAlias
 
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.functions.window_range import RangeBounds
-from shardforge.turns import breathe, each
 
 Numbers: TypeAlias = "array[int]"
 """Of rows: eight bytes each."""

@@ -7,6 +7,7 @@ from contextlib import aclosing
 from itertools import islice, repeat, zip_longest
 from typing import Any
 
+from shardforge.scheduler.yielding import WIDE_ROW, breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.rows import output_fields
@@ -22,7 +23,6 @@ from shardforge.sql.functions.tablefunc import table_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
-from shardforge.turns import WIDE_ROW, breathe
 
 SetFunction = Callable[[Any, Any], Iterable[Any]]
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
-from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.execute.conflict import Conflict

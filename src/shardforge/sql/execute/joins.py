@@ -13,8 +13,9 @@ from contextlib import aclosing
 from itertools import chain, islice
 from typing import Any, TypeAlias
 
-from shardforge.chunks import Pile
-from shardforge.hashtables import roomy
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.expressions import compile_optional, layout_of
@@ -23,7 +24,6 @@ from shardforge.sql.execute.row_files import KeptRows, Parts, RowFile
 from shardforge.sql.execute.rows import has_effects, join_keys_function
 from shardforge.sql.execute.scans import TableScanOperator, pairs
 from shardforge.sql.plan.comparisons import without_relabel
-from shardforge.turns import breathe, each, parts
 from shardforge.txn.coordinator import RemoteFilter
 
 PROBE_ROWS = 64

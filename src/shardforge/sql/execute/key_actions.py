@@ -14,9 +14,10 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
-from shardforge.hashtables import key_set, table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import key_set, table_for
+from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.constraints import shown_key
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.deferral import Pending
@@ -31,7 +32,6 @@ from shardforge.sql.execute.rows import evaluated_once
 from shardforge.sql.execute.rowwriter import picker, stored_positions
 from shardforge.sql.execute.target import Changed
 from shardforge.sql.plan.nodes import Referencing, TableChange
-from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 SCANS_MAX: Final = 32

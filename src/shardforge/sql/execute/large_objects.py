@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.catalog.large_objects import PAGE, LargeObject, LargeObjectTables, missing
 from shardforge.sql.execute.rowwriter import RowWriter
@@ -104,7 +104,7 @@ class LargeObjectStore:
                     place += len(piece)
         if place < end:  # a page that others follow may be short, as if it had zeros at its end
             pieces.append(bytes(max(min(end, await self.size(transaction, oid)) - place, 0)))
-        return copies.joined(pieces)
+        return sliced.joined(pieces)
 
     async def write(self, transaction: Transaction, oid: int, offset: int, data: bytes) -> None:
         """Write bytes at `offset` of a locked object."""

@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from contextlib import aclosing
 
 from shardforge.errors import TransactionError
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.operators import Batches, Operator
-from shardforge.turns import each
 from shardforge.txn.conditional_locks import set_back
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.rows import HeldLock

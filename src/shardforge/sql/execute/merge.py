@@ -13,9 +13,10 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
-from shardforge.hashtables import key_set
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
 from shardforge.sql.execute.locking import Restart
@@ -23,7 +24,6 @@ from shardforge.sql.execute.table_changing import TableChanging
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE
 from shardforge.sql.execute.update import Update
 from shardforge.sql.plan import nodes
-from shardforge.turns import each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -7,11 +7,11 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
-from shardforge.chunks import Pile
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.row_files import RowFile
 from shardforge.sql.execute.spill import SpillFile
-from shardforge.turns import breathe
 
 RUNS_MAX: Final = 64
 """Runs that are merged at once: a block of each is in memory."""

@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.partitions import PartitionedTarget
 from shardforge.sql.execute.row_tests import RowTests
 from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, Columns
-from shardforge.turns import each
 
 
 class Tests(NamedTuple):

@@ -16,12 +16,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader, RowReader
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.point import Parameters
 from shardforge.sql.execute.usage import Counts
-from shardforge.turns import DeclinedError, tried
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:

@@ -15,7 +15,8 @@ from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from shardforge.chunks import Pile
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.expressions import Function, compile_expression, layout_of
@@ -31,7 +32,6 @@ from shardforge.sql.execute.rows import (
     project_function,
     row_function,
 )
-from shardforge.turns import breathe, each, parts
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.firstlock import FirstLock

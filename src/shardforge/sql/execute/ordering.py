@@ -6,9 +6,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge import copies
-from shardforge.chunks import Pile
-from shardforge.turns import each, parts
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each, parts
 
 AT_ONCE: Final = 10_000
 """Some three milliseconds, for what the interpreter compares fast."""
@@ -45,7 +45,7 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> list[int]:
         portion, divided[number] = divided[number], []
         if number % 2 == 0:
             portion.sort(key=by.__getitem__, reverse=descending)
-        for some in copies.slices(portion, AT_ONCE):  # equal values may be many
+        for some in sliced.slices(portion, AT_ONCE):  # equal values may be many
             order += some
     return order
 

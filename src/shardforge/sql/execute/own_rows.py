@@ -9,10 +9,10 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Final
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import BATCH_ROWS
-from shardforge.turns import breathe
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = 10_000

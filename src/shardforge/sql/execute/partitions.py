@@ -14,8 +14,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Any
 
-from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
@@ -27,7 +28,6 @@ from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.execute.triggers import has_before
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.sql.types.registry import output_function
-from shardforge.turns import each
 
 
 def target_of(change: TableChange) -> Target:

@@ -11,15 +11,15 @@ from collections.abc import Container, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from shardforge.chunks import Pile
-from shardforge.hashtables import distinct, key_set
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import distinct, key_set
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.key_types import KeyTypes, Values
 from shardforge.sql.execute.rowwriter import RowWriter, picker, with_text_keys
 from shardforge.sql.execute.scans import successive_spans
-from shardforge.turns import each
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from shardforge.chunks import Pile
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.ranges import TABLE_OID
 from shardforge.sql.bind.tables import XMAX
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -17,7 +18,6 @@ from shardforge.sql.execute.rows import evaluated, may_wait, project_function, r
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.execute.target import Target
 from shardforge.sql.plan import nodes
-from shardforge.turns import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler

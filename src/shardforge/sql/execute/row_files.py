@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
-from shardforge.chunks import Pile
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, bury, each
 from shardforge.sql.execute.context import Account, size_of
 from shardforge.sql.execute.spill import Piece, SpillFile
-from shardforge.turns import breathe, bury, each
 
 BLOCK_ROWS: Final = 1024
 BLOCK_BYTES: Final = 256 * 1024

@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.operators import GivenRows, Operator
 from shardforge.sql.execute.rows import evaluated, may_wait, row_function
 from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
-from shardforge.turns import each
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -18,7 +19,6 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_express
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.plan.partitions import MayHold
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import each, parts
 
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 

@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -26,7 +27,6 @@ from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid, tid_of
 from shardforge.storage.rowcodec import RowCodec
-from shardforge.turns import breathe
 
 
 class Entry(NamedTuple):

@@ -8,8 +8,9 @@ from contextlib import aclosing
 from itertools import islice
 from typing import Any
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import Account, Row, Run
@@ -23,7 +24,6 @@ from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Batches, Operator, chunks
 from shardforge.sql.execute.ordering import order_of, put_in_order
 from shardforge.sql.types.registry import sort_key
-from shardforge.turns import breathe, each, parts
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000

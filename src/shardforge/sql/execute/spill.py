@@ -13,8 +13,8 @@ from types import TracebackType
 from typing import BinaryIO, Final, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import on_thread
 from shardforge.storage.files import OsFiles, failure
-from shardforge.turns import on_thread
 
 INTERRUPTIBLE = False  # all sessions share its state
 

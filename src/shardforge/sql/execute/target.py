@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from shardforge.chunks import Pile
-from shardforge.hashtables import distinct, key_set, table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import distinct, key_set, table_for
+from shardforge.scheduler.yielding import WIDE_ROW, breathe, each
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Index, Trigger
 from shardforge.sql.execute.constraints import RowRules, unique_violation
@@ -21,7 +22,6 @@ from shardforge.sql.execute.foreign_keys import ForeignKeys
 from shardforge.sql.execute.rowwriter import Entry, IndexWriter, RowWriter
 from shardforge.sql.execute.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.plan.nodes import TableChange
-from shardforge.turns import WIDE_ROW, breathe, each
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.deferral import Pending

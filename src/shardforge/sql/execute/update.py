@@ -11,9 +11,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from shardforge.chunks import Pile
-from shardforge.endings import followed_by
-from shardforge.hashtables import distinct, key_set, table_for
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.hashtables import distinct, key_set, table_for
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.expressions import compile_expression
@@ -29,7 +30,6 @@ from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
 from shardforge.sql.execute.target import Changed
 from shardforge.sql.plan import nodes
-from shardforge.turns import breathe, each, parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

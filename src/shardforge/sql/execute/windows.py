@@ -13,6 +13,7 @@ from itertools import repeat
 from typing import Any
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import ROWS, breathe, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import accumulator
@@ -25,7 +26,6 @@ from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.sorting import order_key, sorter
 from shardforge.sql.functions.window import Partition, window_function
-from shardforge.turns import ROWS, breathe, parts
 
 Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
 """(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""

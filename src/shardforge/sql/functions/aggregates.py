@@ -19,9 +19,10 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions import bits, money
 from shardforge.sql.functions.comparison import nan_larger, nan_smaller
 from shardforge.sql.functions.math import out_of_range
@@ -34,7 +35,6 @@ from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 
 @dataclass(slots=True, frozen=True)
@@ -298,11 +298,11 @@ def _string_agg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplem
 
 
 def _text_of(pieces: list[str]) -> str:
-    return copies.enclosed("", pieces, "", "")
+    return sliced.enclosed("", pieces, "", "")
 
 
 def _bytes_of(pieces: list[bytes]) -> bytes:
-    return copies.joined([copies.joined(some) for some in copies.slices(pieces, copies.TEXTS)])
+    return sliced.joined([sliced.joined(some) for some in sliced.slices(pieces, sliced.TEXTS)])
 
 
 def append(state: list[Any] | None, value: Any) -> list[Any]:

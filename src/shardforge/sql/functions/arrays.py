@@ -12,8 +12,9 @@ from itertools import chain
 from math import prod
 from typing import Any
 
-from shardforge.chunks import in_a_row, repeated
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import in_a_row, repeated
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.array import (
     EMPTY,
@@ -25,7 +26,6 @@ from shardforge.sql.types.array import (
     too_many_dimensions,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 _INCOMPATIBLE = "cannot concatenate incompatible arrays"
 _MISMATCH = "multidimensional arrays must have array expressions with matching dimensions"

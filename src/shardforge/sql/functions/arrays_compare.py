@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
-from shardforge.hashtables import key_set
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.comparison import ordered, three_way
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 Key = Callable[[Any], Any]
 

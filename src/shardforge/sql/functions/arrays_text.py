@@ -9,19 +9,19 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import frozen
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 
 def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: str | None) -> str:
     write = types.output_function(element, ctx.settings)
     items = (item for item in each(array.elements) if item is not None or null is not None)
-    return copies.enclosed("", frozen(null or "" if item is None else write(item) for item in items), separator, "")
+    return sliced.enclosed("", frozen(null or "" if item is None else write(item) for item in items), separator, "")
 
 
 @implements("array_to_text", context=True, typed=True)
@@ -54,10 +54,10 @@ def _split(text: str, separator: str | None, null: str | None) -> Iterable[str |
         found = each(text)
     elif not separator:
         found = [text]
-    elif len(text) <= copies.SMALL:
+    elif len(text) <= sliced.SMALL:
         found = text.split(separator)
     else:
-        found = chain.from_iterable(copies.fields(text, separator))
+        found = chain.from_iterable(sliced.fields(text, separator))
     return found if null is None else (None if field == null else field for field in found)
 
 

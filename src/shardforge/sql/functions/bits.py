@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from shardforge import copies
-from shardforge.copies import SMALL
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.text import overlay, padded, position_of
 from shardforge.sql.types.bits import LENGTH_MAX, bit_coercion, varbit_coercion
@@ -17,9 +17,9 @@ _OPPOSITE = str.maketrans("01", "10")
 implements("bitlength")(len)
 implements("bit_length(bit)")(len)
 implements("bitoctetlength")(lambda value: (len(value) + 7) // 8)
-implements("bit_bit_count")(lambda value: copies.count(value, "1"))
+implements("bit_bit_count")(lambda value: sliced.count(value, "1"))
 implements("bitposition")(lambda text, part: position_of(text, part) if text else 0)
-implements("bitnot")(lambda value: copies.translated(value, _OPPOSITE))
+implements("bitnot")(lambda value: sliced.translated(value, _OPPOSITE))
 implements("bit")(lambda value, length, explicit: _fitted(bit_coercion, value, _possible(length), explicit))
 implements("varbit")(lambda value, length, explicit: _fitted(varbit_coercion, value, length, explicit))
 
@@ -39,7 +39,7 @@ def _bitwise(word: str, combine: Callable[[int, int], int]) -> Callable[[str, st
         if len(a) != len(b):
             raise QueryError(f"cannot {word} bit strings of different sizes", "22026")
         if len(a) > SMALL:
-            return copies.grown(map(apply, copies.slices(a, SMALL), copies.slices(b, SMALL)))
+            return sliced.grown(map(apply, sliced.slices(a, SMALL), sliced.slices(b, SMALL)))
         return f"{combine(int(a, 2), int(b, 2)):0{len(a)}b}" if a else ""
 
     return apply
@@ -56,7 +56,7 @@ def shifted_left(value: str, count: int) -> str:
     if count < 0:
         return shifted_right(value, -count)
     count = min(count, len(value))
-    return padded(copies.cut(value, count, len(value)), count, "0", on_left=False)
+    return padded(sliced.cut(value, count, len(value)), count, "0", on_left=False)
 
 
 @implements("bitshiftright")
@@ -65,7 +65,7 @@ def shifted_right(value: str, count: int) -> str:
     if count < 0:
         return shifted_left(value, -count)
     count = min(count, len(value))
-    return padded(copies.cut(value, 0, len(value) - count), count, "0", on_left=True)
+    return padded(sliced.cut(value, 0, len(value) - count), count, "0", on_left=True)
 
 
 def _checked(value: str, index: int) -> int:

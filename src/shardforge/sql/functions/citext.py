@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import Any
 
-from shardforge import copies
 from shardforge.letters import folded, lower, upper
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions import regexp
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.text import concatenate, position_of
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 
 def _without_case(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
@@ -78,8 +78,8 @@ def _fields(text: str, delimiter: str) -> Iterator[str]:
         yield from chain([""], each(text), [""])
         return
     start = 0
-    for field in copies.split(lower(text), lower(delimiter)):
-        yield copies.cut(text, start, start + len(field))
+    for field in sliced.split(lower(text), lower(delimiter)):
+        yield sliced.cut(text, start, start + len(field))
         start += len(field) + len(delimiter)
 
 
@@ -88,7 +88,7 @@ def replace(text: str, old: str, new: str) -> str:
     """Text with every `old` replaced."""
     if not old:
         return text
-    return copies.grown(copies.between(_fields(text, old), new))
+    return sliced.grown(sliced.between(_fields(text, old), new))
 
 
 @implements("split_part(citext,citext,integer)")
@@ -104,4 +104,4 @@ def translate(text: str, old: str, new: str) -> str:
     for place, char in enumerate(each(old)):
         for either in (lower(char), upper(char)):
             table.setdefault(either, new[place : place + 1])
-    return copies.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))
+    return sliced.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))

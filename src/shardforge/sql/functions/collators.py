@@ -13,9 +13,9 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
-from shardforge import copies
 from shardforge.errors import QueryError
-from shardforge.turns import on_thread
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import on_thread
 
 _VERSIONS: Final = range(90, 49, -1)
 LOOSE: Final = "="
@@ -82,15 +82,15 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
         return room, on_thread(key_of, collator, units, len(units) // 2, made, size)
 
     def long_key(text: str) -> bytes:
-        units = copies.joined([piece.encode("utf-16-le") for piece in copies.slices(text, copies.PIECE)])
+        units = sliced.joined([piece.encode("utf-16-le") for piece in sliced.slices(text, sliced.PIECE)])
         room, needed = into_map(units, len(units) // 2 * _ROOM_PER_UNIT)
         if needed > len(room):
             room, needed = into_map(units, needed)
-        pieces = [bytes(piece) for piece in copies.slices(memoryview(room)[:needed], copies.PIECE)]
-        return copies.joined(pieces if is_loose else [*pieces, copies.encoded(text)])
+        pieces = [bytes(piece) for piece in sliced.slices(memoryview(room)[:needed], sliced.PIECE)]
+        return sliced.joined(pieces if is_loose else [*pieces, sliced.encoded(text)])
 
     def key(text: str) -> bytes:
-        if len(text) > copies.SMALL:
+        if len(text) > sliced.SMALL:
             return long_key(text)
         units = text.encode("utf-16-le")
         size = len(units) // 2 * _ROOM_PER_UNIT + 16

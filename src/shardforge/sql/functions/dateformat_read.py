@@ -10,8 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.dateformat_template import (
     DAYS,
@@ -41,7 +42,6 @@ from shardforge.sql.types.datetime_calendar import (
 from shardforge.sql.types.datetime_text import apply_precision
 from shardforge.sql.types.datetime_tokens import Problem, refusal
 from shardforge.sql.types.tokens import TokenPattern
-from shardforge.turns import breathe, each
 
 _SPACE = " \t\n\r\f\v"
 _INTEGER = TokenPattern(r"\s*+[+-]?\d+")
@@ -300,7 +300,7 @@ class _Reader:
             if rest.startswith(name.lower()):
                 self.at += len(name)
                 return index
-        copy = re.split(r"\s", self.text[self.at : self.at + copies.SMALL], maxsplit=1)[0]
+        copy = re.split(r"\s", self.text[self.at : self.at + sliced.SMALL], maxsplit=1)[0]
         raise _invalid(
             f'invalid value "{copy}" for "{node.text}"',
             "The given value did not match any of the allowed values for this field.",

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from shardforge.chunks import Pile
-from shardforge.turns import breathe
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 
 MONTHS = [
     "January",

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.dateformat_template import (
     DAYS,
@@ -34,7 +35,6 @@ from shardforge.sql.types.datetime_calendar import (
 )
 from shardforge.sql.types.interval_text import truncated
 from shardforge.sql.types.values import Interval
-from shardforge.turns import each
 
 
 @dataclass(slots=True)

@@ -12,8 +12,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -21,7 +22,6 @@ from shardforge.sql.functions.text import overlay
 from shardforge.sql.types import encodings
 from shardforge.sql.types.binary import decode_escaped, decode_hex, encode_escaped, encode_hex
 from shardforge.sql.types.registry import send_function, supported
-from shardforge.turns import on_thread
 
 DIGESTED_AT_ONCE = 1_000_000
 """Bytes: some two milliseconds. More are digested on a thread."""
@@ -36,7 +36,7 @@ def _digest(name: str, data: bytes) -> Any:
     return digested(partial(hashlib.new, name, usedforsecurity=False), data)
 
 
-implements("md5_text")(lambda text: _digest("md5", copies.encoded(text)).hexdigest())
+implements("md5_text")(lambda text: _digest("md5", sliced.encoded(text)).hexdigest())
 implements("md5_bytea")(lambda data: _digest("md5", data).hexdigest())
 for _name in ("sha224", "sha256", "sha384", "sha512"):
     implements(f"{_name}_bytea")(lambda data, name=_name: _digest(name, data).digest())
@@ -52,7 +52,7 @@ _LINES_AT_ONCE = 1000
 def encode_base64(data: bytes) -> str:
     """Lines of 76 characters. A line feed follows each line that holds all of its 57 bytes."""
     if len(data) > _LINE_BYTES * _LINES_AT_ONCE:
-        return copies.grown(map(encode_base64, copies.slices(data, _LINE_BYTES * _LINES_AT_ONCE)))
+        return sliced.grown(map(encode_base64, sliced.slices(data, _LINE_BYTES * _LINES_AT_ONCE)))
     text = base64.encodebytes(data).decode("ascii")
     return text[:-1] if len(data) % _LINE_BYTES else text
 
@@ -66,7 +66,7 @@ def decode_base64(text: str) -> bytes:
     """The bytes of symbols and blanks. Raises: 22023."""
     found: list[bytes] = []
     rest, kept = "", 3
-    for piece in copies.slices(text, copies.STRETCH):
+    for piece in sliced.slices(text, sliced.STRETCH):
         symbols = rest + piece.translate(_WITHOUT_BLANKS)
         plain = _SYMBOLS.match(symbols).end() // 4 * 4 if kept == 3 else 0  # type: ignore[union-attr]
         whole = len(symbols) // 4 * 4
@@ -83,7 +83,7 @@ def decode_base64(text: str) -> bytes:
             "22023",
             hint="Input data is missing padding, is truncated, or is otherwise corrupted.",
         )
-    return copies.joined(found)
+    return sliced.joined(found)
 
 
 def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
@@ -153,8 +153,8 @@ implements("bit_length(bytea)")(lambda data: 8 * len(data))
 @implements("bytea_bit_count")
 def bit_count(data: bytes) -> int:
     """How many bits are set."""
-    if len(data) > copies.SMALL:
-        return sum(map(bit_count, copies.slices(data, copies.SMALL)))
+    if len(data) > sliced.SMALL:
+        return sum(map(bit_count, sliced.slices(data, sliced.SMALL)))
     return int.from_bytes(data, "big").bit_count()
 
 

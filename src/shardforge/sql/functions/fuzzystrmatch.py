@@ -8,11 +8,11 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.pgdata import unaccented
-from shardforge.turns import breathe
 
 CHARACTERS_MAX: Final = 255
 _CODES: Final = {
@@ -59,7 +59,7 @@ def _limited(found: int, most: int) -> int:
 def soundex(text: str) -> str:
     """A letter and three digits, alike for names that sound alike."""
     found = last = ""
-    for piece in copies.slices(text, copies.STRETCH):
+    for piece in sliced.slices(text, sliced.STRETCH):
         for letter in piece.upper():
             if "A" <= letter <= "Z":
                 code = _CODES.get(letter, "")
@@ -84,4 +84,4 @@ def _plain_letters() -> dict[int, str]:
 @implements("unaccent(text)")
 def unaccent(text: str) -> str:
     """Text without accents."""
-    return text if text.isascii() else copies.translated(text, _plain_letters())
+    return text if text.isascii() else sliced.translated(text, _plain_letters())

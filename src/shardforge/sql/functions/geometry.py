@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from functools import reduce
 from typing import Final
 
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.functions.comparison import nan_gt, nan_lt
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, overflow, subtract, underflow
 from shardforge.sql.types.geometry import (
@@ -25,7 +26,6 @@ from shardforge.sql.types.geometry import (
     same_point,
     slope,
 )
-from shardforge.turns import parts
 
 ON_EDGE: Final = 2
 """`place_in` says so of a point on the edge."""

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.functions.geometry import (
     box_within,
     crossing_with_line,
@@ -41,7 +42,6 @@ from shardforge.sql.functions.geometry_lines import or_none
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
 from shardforge.sql.types.geometry import EPSILON, Box, Circle, Line, Point, Points, Segment, box_of, same, same_point
-from shardforge.turns import parts
 
 Numbers = Callable[[float, float], bool]
 

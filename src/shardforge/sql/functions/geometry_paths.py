@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 from functools import reduce
 from itertools import chain, pairwise
 
-from shardforge.chunks import frozen, in_a_row
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen, in_a_row
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.geometry import (
     bounds,
     box_within,
@@ -32,7 +33,6 @@ from shardforge.sql.functions.geometry import (
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
 from shardforge.sql.types.geometry import Circle, Path, Point, Points, Segment, same, same_point
-from shardforge.turns import breathe, each
 
 
 def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:

@@ -12,8 +12,9 @@ from decimal import Decimal
 from functools import cache
 from typing import Any, Final
 
-from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql import pgdata
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.registry import implements
@@ -23,7 +24,6 @@ from shardforge.sql.types.network import network_of
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
 from shardforge.storedtypes import element_of, kind_of, range_of, subtype_of
-from shardforge.turns import breathe, each
 
 HASHED_AT_ONCE = 12 * 200
 """Bytes between two breaths: a whole number of rounds."""
@@ -93,9 +93,9 @@ def _plain_bytes(value: Any, kind: str) -> bytes | None:
         low, high = value & _MASK, value >> 32 & _MASK
         return int(low ^ (high if value >= 0 else ~high & _MASK)).to_bytes(4, "little")
     if kind in ("text", "name"):
-        return copies.encoded(value)
+        return sliced.encoded(value)
     if kind == "bpchar":
-        return copies.encoded(copies.right_stripped(value, " "))
+        return sliced.encoded(sliced.right_stripped(value, " "))
     return bytes(value) if kind in ("uuid", "bytea") else None
 
 
@@ -141,7 +141,7 @@ def _of_json(tree: JsonTree, seed: int, found: int) -> int:
             found = _of_json(item, seed, _of_json(key, seed, found))
         return found
     if isinstance(tree, str):
-        own = hash_bytes(copies.encoded(tree), seed)
+        own = hash_bytes(sliced.encoded(tree), seed)
     elif isinstance(tree, bool):
         own = _of_word(tree, seed) if seed else 4 - 2 * tree
     elif isinstance(tree, Sequence):

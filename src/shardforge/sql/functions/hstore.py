@@ -8,9 +8,10 @@ from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
-from shardforge import copies
-from shardforge.chunks import frozen, repeated
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen, repeated
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
@@ -21,7 +22,6 @@ from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Array, Jsonb, Record
-from shardforge.turns import each
 
 _NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z")
 
@@ -212,7 +212,7 @@ def _loose_text(item: str | None) -> str:
 
 
 def _json(value: Hstore, text_of: Callable[[str | None], str]) -> str:
-    return copies.enclosed("{", frozen(f"{quote(key)}: {text_of(item)}" for key, item in each(value)), ", ", "}")
+    return sliced.enclosed("{", frozen(f"{quote(key)}: {text_of(item)}" for key, item in each(value)), ", ", "}")
 
 
 @implements("hstore_to_json")

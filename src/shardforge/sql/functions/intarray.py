@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from typing import Any
 
-from shardforge.chunks import frozen, in_a_row, in_order
 from shardforge.errors import QueryError, abridged
-from shardforge.hashtables import key_set
+from shardforge.scheduler.chunks import frozen, in_a_row, in_order
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.query_int import query_tree
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 
 def _has_nulls() -> QueryError:

@@ -8,25 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from shardforge import copies
-from shardforge.chunks import frozen
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.json_binary import array_index, bad_parameter
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json import quote
 from shardforge.sql.types.json_outline import outline
 from shardforge.sql.types.json_text import Node, scan
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
 
 
 def _slice(text: str, node: Node | None) -> str | None:
-    return None if node is None else copies.cut(text, node.start, node.end)
+    return None if node is None else sliced.cut(text, node.start, node.end)
 
 
 def _plain(text: str, node: Node | None) -> str | None:
     if node is None or node.kind == "null":
         return None
-    return node.text if node.kind == "string" else copies.cut(text, node.start, node.end)
+    return node.text if node.kind == "string" else sliced.cut(text, node.start, node.end)
 
 
 def _member(node: Node, key: str) -> Node | None:
@@ -119,7 +119,7 @@ def _elements(text: str, function: str) -> Sequence[Node]:
 @implements("json_array_elements")
 def array_elements(text: str) -> Iterator[str]:
     """Each element."""
-    return (copies.cut(text, n.start, n.end) for n in _elements(text, "json_array_elements"))
+    return (sliced.cut(text, n.start, n.end) for n in _elements(text, "json_array_elements"))
 
 
 @implements("json_array_elements_text")
@@ -140,7 +140,7 @@ def _fields(text: str) -> Sequence[tuple[str, Node]]:
 @implements("json_each")
 def each(text: str) -> Iterator[tuple[str, str]]:
     """Each key and value."""
-    return ((name, copies.cut(text, n.start, n.end)) for name, n in _fields(text))
+    return ((name, sliced.cut(text, n.start, n.end)) for name, n in _fields(text))
 
 
 @implements("json_each_text")
@@ -163,10 +163,10 @@ def _stripped(text: str, node: Node) -> str:
     breathe()
     if node.kind == "object":
         parts = frozen(f"{quote(name)}:{_stripped(text, item)}" for name, item in node.fields if item.kind != "null")
-        return copies.enclosed("{", parts, ",", "}")
+        return sliced.enclosed("{", parts, ",", "}")
     if node.kind == "array":
-        return copies.enclosed("[", frozen(_stripped(text, item) for item in node.items), ",", "]")
-    return quote(node.text) if node.kind == "string" else copies.cut(text, node.start, node.end)
+        return sliced.enclosed("[", frozen(_stripped(text, item) for item in node.items), ",", "]")
+    return quote(node.text) if node.kind == "string" else sliced.cut(text, node.start, node.end)
 
 
 @implements("json_strip_nulls")

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_build import json_writer, jsonb_builder, key_text
@@ -18,7 +19,6 @@ from shardforge.sql.types import registry as types
 from shardforge.sql.types.json import ordered_object, quote
 from shardforge.sql.types.long_trees import LongList
 from shardforge.sql.types.values import Jsonb
-from shardforge.turns import ROWS
 
 
 class _State:
@@ -50,7 +50,7 @@ def _json_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImpleme
 
     def final(state: _State) -> str | None:
         separator = ", \n " if spread else ", "
-        return copies.enclosed("[", state.parts, separator, "]") if state.parts else None
+        return sliced.enclosed("[", state.parts, separator, "]") if state.parts else None
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 
@@ -82,7 +82,7 @@ def _json_object_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggregate
         return state
 
     def final(state: _State) -> str | None:
-        return copies.enclosed("{ ", state.parts, ", ", " }") if state.parts else None
+        return sliced.enclosed("{ ", state.parts, ", ", " }") if state.parts else None
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 

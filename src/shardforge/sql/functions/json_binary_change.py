@@ -11,15 +11,15 @@ from collections.abc import Container, Iterable, Sequence
 from itertools import chain, repeat
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.json_binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json import format_tree, ordered_object, quote
 from shardforge.sql.types.long_trees import LongList, LongObject, is_long, like, list_of, object_of, spliced
 from shardforge.sql.types.values import Array, Jsonb, JsonTree
-from shardforge.turns import breathe
 
 _INDENT = "    "
 
@@ -323,7 +323,7 @@ def _pretty(tree: JsonTree, indent: str) -> str:
         opening, closing = "[", "]"
     else:
         return format_tree(tree)
-    return copies.enclosed(opening + "\n" if lines else opening, lines, ",\n", f"\n{indent}{closing}")
+    return sliced.enclosed(opening + "\n" if lines else opening, lines, ",\n", f"\n{indent}{closing}")
 
 
 @implements("jsonb_pretty")

@@ -12,9 +12,10 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions import hstore
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -30,7 +31,6 @@ from shardforge.sql.types.json import format_jsonb, json_number, ordered_object,
 from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.timezone import session_zone
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
-from shardforge.turns import each
 
 Writer = Callable[[TypeSettings, Any], str]
 Builder = Callable[[TypeSettings, Any], JsonTree]
@@ -101,15 +101,15 @@ def _write_array(write: Writer, settings: TypeSettings, value: Array, separator:
     if not value.dims:
         return "[]"
     texts = frozen("null" if item is None else write(settings, item) for item in each(value.elements))
-    return copies.enclosed(
-        "[", _folded(texts, value.dims, lambda some: copies.enclosed("[", some, ",", "]")), separator, "]"
+    return sliced.enclosed(
+        "[", _folded(texts, value.dims, lambda some: sliced.enclosed("[", some, ",", "]")), separator, "]"
     )
 
 
 def _folded(items: Sequence[Any], dims: Sequence[int], join: Callable[[Sequence[Any]], Any]) -> Sequence[Any]:
     """The items of an array's first dimension, made of row-major ones by `join`."""
     for size in reversed(dims[1:]):
-        items = frozen(map(join, copies.slices(items, size)))
+        items = frozen(map(join, sliced.slices(items, size)))
     return items
 
 
@@ -123,7 +123,7 @@ def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
         f"{quote(name)}:{_write_item(json_writer(oid), settings, item)}"
         for name, oid, item in zip(value.names, value.types, value, strict=True)
     ]
-    return copies.enclosed("{", fields, separator, "}")
+    return sliced.enclosed("{", fields, separator, "}")
 
 
 @lru_cache(maxsize=512)
@@ -263,7 +263,7 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
                 )
             key = quote(key_text(ctx.settings, arg_types[at], values[at]))
             parts.append(f"{key} : {_write_item(writers[at + 1], ctx.settings, values[at + 1])}")
-        return copies.enclosed("{", parts, ", ", "}")
+        return sliced.enclosed("{", parts, ", ", "}")
 
     return call
 
@@ -298,7 +298,7 @@ def json_build_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[
 
     def call(ctx: EvalContext, *values: Any) -> str:
         parts = [_write_item(write, ctx.settings, value) for write, value in zip(writers, each(values), strict=True)]
-        return copies.enclosed("[", parts, ", ", "]")
+        return sliced.enclosed("[", parts, ", ", "]")
 
     return call
 
@@ -375,7 +375,7 @@ def _checked_keys(pairs: Iterable[tuple[Any, Any]]) -> Iterator[tuple[str, str |
 
 def _json_of_pairs(pairs: Iterator[tuple[str, str | None]]) -> str:
     parts = frozen(f"{quote(k)} : {'null' if v is None else quote(v)}" for k, v in pairs)
-    return copies.enclosed("{", parts, ", ", "}")
+    return sliced.enclosed("{", parts, ", ", "}")
 
 
 @implements("json_object")

@@ -11,9 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import as_text, bad_parameter, type_name
 from shardforge.sql.functions.registry import implements
@@ -25,7 +26,6 @@ from shardforge.sql.types.json import format_tree
 from shardforge.sql.types.json_text import Node, scan
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
-from shardforge.turns import each
 
 _FUNCTIONS = frozenset(("json_to_record", "jsonb_to_record", "json_to_recordset", "jsonb_to_recordset"))
 _POPULATING = frozenset(
@@ -82,7 +82,7 @@ class _TextItem:
         return len(self._node.items)
 
     def json(self) -> str:
-        return copies.cut(self._document, self._node.start, self._node.end)
+        return sliced.cut(self._document, self._node.start, self._node.end)
 
     def text(self) -> str:
         return self._node.text if self.kind == "string" else self.json()

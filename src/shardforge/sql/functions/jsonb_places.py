@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from decimal import Decimal
 
-from shardforge import copies
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.values import JsonTree
-from shardforge.turns import breathe
 
 
 def place_of(target: JsonTree, root: JsonTree) -> int:
@@ -41,7 +41,7 @@ def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
 
 
 def _size(text: str) -> int:
-    return len(text) if text.isascii() else len(copies.encoded(text))
+    return len(text) if text.isascii() else len(sliced.encoded(text))
 
 
 def _numeric_size(number: Decimal) -> int:

@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.dateformat_read import Reading
 from shardforge.sql.functions.dateformat_template import NodeKind, parse_template
@@ -23,7 +24,6 @@ from shardforge.sql.types.datetime_calendar import (
     month_days,
 )
 from shardforge.sql.types.datetime_text import apply_precision
-from shardforge.turns import each
 
 _DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
 _TIME: Final = (

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any, TypeGuard
 
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.jsonb_places import place_of
@@ -36,7 +37,6 @@ from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.values import JsonTree
-from shardforge.turns import breathe, parts
 
 _ARITHMETIC: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
     "+": numeric_add,

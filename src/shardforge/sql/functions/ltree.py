@@ -6,8 +6,8 @@ import operator
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.functions.matching import matcher
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.ltree import holds, parse_path, query_pattern, text_query
@@ -38,7 +38,7 @@ implements("ltree_risparent")(lambda path, other: is_parent(other, path))
 
 
 def _joined(path: str, other: str) -> str:
-    return copies.enclosed("", (path, other), ".", "") if path and other else path or other
+    return sliced.enclosed("", (path, other), ".", "") if path and other else path or other
 
 
 implements("ltree_addltree")(_joined)

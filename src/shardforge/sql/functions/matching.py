@@ -18,10 +18,10 @@ from typing import Any, AnyStr, Final, Protocol, TypeVar
 import re2
 import regex
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, due, each, on_thread
 from shardforge.sql.types.tokens import patiently
-from shardforge.turns import breathe, due, each, on_thread
 
 SECONDS_MAX: Final = 10.0
 """How long `regex` may search one value."""
@@ -76,7 +76,7 @@ class Match:
 
     def __getitem__(self, group: int, /) -> str | None:
         begin, end = self._spans[group]
-        return None if begin < 0 else copies.cut(self._text, begin, end)
+        return None if begin < 0 else sliced.cut(self._text, begin, end)
 
 
 class Subject:
@@ -86,7 +86,7 @@ class Subject:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self.data = copies.encoded(text, "surrogatepass")
+        self.data = sliced.encoded(text, "surrogatepass")
         self._characters = 0
         self._passed = 0
         """So many characters are so many bytes: the last place that was asked for."""
@@ -116,9 +116,9 @@ class Subject:
 
 def _between(value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
     """`value[start:end]` in pieces."""
-    if end - start <= copies.SMALL:
+    if end - start <= sliced.SMALL:
         return (value[start:end],)
-    return (value[at : min(at + copies.SMALL, end)] for at in each(range(start, end, copies.SMALL)))
+    return (value[at : min(at + sliced.SMALL, end)] for at in each(range(start, end, sliced.SMALL)))
 
 
 def compiled(source: str, flags: int) -> re.Pattern[str]:
@@ -133,7 +133,7 @@ def _read(compiler: Callable[[str, int], T], source: str, flags: int = 0) -> T:
 
 def escaped(text: str) -> str:
     """`re.escape`."""
-    return copies.changed(text, re.escape)
+    return sliced.changed(text, re.escape)
 
 
 @lru_cache(maxsize=512)

@@ -12,10 +12,11 @@ from io import StringIO
 from itertools import chain, groupby
 from typing import Any, Final
 
-from shardforge import copies, letters
+from shardforge import letters
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.registry import implements
-from shardforge.turns import breathe, each
 
 NORMALIZED_AT_ONCE: Final = 1000
 """Characters. The library sorts a run of accents in quadratic time, so pieces are short."""
@@ -35,13 +36,13 @@ def normalize(text: str, name: str) -> str:
     form = _form(name)
     if letters.interpreter_agrees(text):
         return _normalized(text, form)
-    return copies.grown(part if newer else _normalized(part, form) for part, newer in _by_age(text))
+    return sliced.grown(part if newer else _normalized(part, form) for part, newer in _by_age(text))
 
 
 def _by_age(text: str) -> Iterator[tuple[str, bool]]:
     """The runs of a text, each with whether its characters are newer than `letters`: those stay as they are."""
     start = 0
-    for known in copies.split(letters.without_newer(text), letters.NEWER):
+    for known in sliced.split(letters.without_newer(text), letters.NEWER):
         end = start + len(known)
         yield known, False
         yield text[end : end + 1], True
@@ -51,7 +52,7 @@ def _by_age(text: str) -> Iterator[tuple[str, bool]]:
 def _normalized(text: str, form: Any) -> str:
     if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
         return unicodedata.normalize(form, text)
-    return copies.grown(
+    return sliced.grown(
         unicodedata.normalize(form, piece if len(piece) <= 2 * NORMALIZED_AT_ONCE else _decomposed(piece, form))
         for piece in _pieces(text)
     )

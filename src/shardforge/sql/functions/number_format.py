@@ -13,13 +13,13 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from functools import lru_cache
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.functions.math import numeric_int4
 from shardforge.sql.functions.numeric import numeric_mul, numeric_round
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import EXACT, rescaled
-from shardforge.turns import breathe, parts
 
 _KEYWORDS = (
     "EEEE",

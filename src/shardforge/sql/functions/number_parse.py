@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from decimal import Decimal
 
-from shardforge import copies
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.number_format import Picture, parse_picture
 from shardforge.sql.functions.numeric import numeric_mul
 from shardforge.sql.functions.numeric_math import numeric_power
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import numeric_coercion, parse_numeric
-from shardforge.turns import each
 
 _DATA = "0123456789.,+-"
 _DIGITS = "0123456789"
@@ -28,7 +28,7 @@ class _Reader:
     def __init__(self, picture: Picture, text: str) -> None:
         self.picture = picture
         # One step of a digit is a byte, one of a literal a character.
-        self.text = copies.changed(text, lambda piece: piece.encode().decode("latin-1"))
+        self.text = sliced.changed(text, lambda piece: piece.encode().decode("latin-1"))
         self.at = 0
         self.sign = " "
         self.digits: list[str] = Pile()
@@ -45,7 +45,7 @@ class _Reader:
                 self.at += self._width()
             elif self._keyword(node):
                 self.at += 1
-        number = copies.enclosed("", self.digits, "", "")
+        number = sliced.enclosed("", self.digits, "", "")
         return self.sign + number.removesuffix(".")
 
     def _keyword(self, keyword: str) -> bool:

@@ -12,6 +12,7 @@ from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.math import division_by_zero, out_of_range
 from shardforge.sql.functions.numeric_steps import DIVIDED_AT_ONCE, divided, gcd, precision
 from shardforge.sql.functions.registry import implements
@@ -28,7 +29,6 @@ from shardforge.sql.types.numeric import (
     rescaled,
     scale_of,
 )
-from shardforge.turns import breathe
 
 SIGNIFICANT_DIGITS_MIN = 16
 DISPLAY_SCALE_MAX = 1000

@@ -12,8 +12,8 @@ from decimal import ROUND_DOWN, ROUND_HALF_EVEN, ROUND_UP, Context, Decimal
 from functools import lru_cache
 from typing import Final
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.numeric import EXACT
-from shardforge.turns import breathe
 
 DIVIDED_AT_ONCE: Final = 1000
 """Digits of a quotient that one step finds."""

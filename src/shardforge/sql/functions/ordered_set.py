@@ -11,8 +11,9 @@ from collections.abc import Callable
 from itertools import groupby
 from typing import Any
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.aggregates import (
     AggregateImplementation,
     append,
@@ -22,7 +23,6 @@ from shardforge.sql.functions.aggregates import (
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
-from shardforge.turns import each
 
 Pick = Callable[[list[Any], float], Any]
 

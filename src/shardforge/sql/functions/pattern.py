@@ -11,14 +11,14 @@ import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 
-from shardforge import copies
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
 from shardforge.letters import lower
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.matching import compiled, escaped
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
-from shardforge.turns import breathe, each
 
 Matcher = Callable[[str], object]
 COMPARED_AT_ONCE = 500_000
@@ -34,8 +34,8 @@ def like_matcher(pattern: str) -> Matcher:
     What stands between two % takes the first place where it fits, for good: whatever follows, a later place would not
     match more. So a text is read once, however many % there are.
     """
-    if len(pattern) - len(copies.right_stripped(pattern, "\\")) & 1:
-        return _unfinished(copies.cut(pattern, 0, len(pattern) - 1))
+    if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
+        return _unfinished(sliced.cut(pattern, 0, len(pattern) - 1))
     pieces = Pile([_Piece()])
     for part in _PARTS.finditer(pattern):
         breathe()
@@ -74,11 +74,11 @@ class _Piece:
     @property
     def text(self) -> str:
         """It without its _."""
-        return copies.enclosed("", self._parts, "", "")
+        return sliced.enclosed("", self._parts, "", "")
 
     def expression(self) -> re.Pattern[str]:
         """It matches texts of one length only, so nothing in it is tried twice."""
-        return compiled(copies.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
+        return compiled(sliced.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
 
     def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
         """Finds its first place between two others. It may be compared at each, so a long text takes many turns."""
@@ -104,7 +104,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
         return lambda text: text.startswith(head)
     if len(inner) == 1 and not head and not tail:
         only = inner[0]
-        return lambda text: only in text if len(text) <= copies.PIECE else copies.find(text, only) >= 0
+        return lambda text: only in text if len(text) <= sliced.PIECE else sliced.find(text, only) >= 0
     begin, rest = len(head), len(tail)
 
     def match(text: str) -> bool:
@@ -112,7 +112,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
         if at > end or not text.startswith(head) or not text.endswith(tail):
             return False
         for part in inner:
-            at = text.find(part, at, end) if end <= copies.PIECE else copies.find(text, part, at)
+            at = text.find(part, at, end) if end <= sliced.PIECE else sliced.find(text, part, at)
             if not 0 <= at <= end - len(part):
                 return False
             at += len(part)
@@ -145,7 +145,7 @@ def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
 
 def _unfinished(pattern: str) -> Matcher:
     """For a pattern that a lone escape character ends: an error for a text that gets that far, else no match."""
-    reaches = like_matcher(copies.enclosed("", [pattern], "", "_%"))
+    reaches = like_matcher(sliced.enclosed("", [pattern], "", "_%"))
 
     def match(text: str) -> bool:
         if reaches(text):
@@ -181,9 +181,9 @@ def texticnlike(text: str, pattern: str) -> bool:
 
 def _characters(data: bytes) -> str:
     """One for each byte."""
-    if len(data) <= copies.PIECE:
+    if len(data) <= sliced.PIECE:
         return data.decode("latin-1")
-    return copies.grown(map(_characters, copies.slices(data, copies.PIECE)))
+    return sliced.grown(map(_characters, sliced.slices(data, sliced.PIECE)))
 
 
 @implements("bytealike")
@@ -210,7 +210,7 @@ def like_escape(pattern: str, escape: str) -> str:
     if escape == "\\":
         return pattern
     if not escape:
-        return copies.replaced(pattern, "\\", "\\\\")
+        return sliced.replaced(pattern, "\\", "\\\\")
     out = ""
     after_escape = False
     for char in each(pattern):

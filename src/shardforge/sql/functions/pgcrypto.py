@@ -14,12 +14,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, on_thread
 from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.text import concatenate, cycled
-from shardforge.turns import breathe, on_thread
 
 RANDOM_BYTES_MAX: Final = 1024
 _ITOA64: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -27,7 +27,7 @@ _ITOA64: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 
 def as_bytes(value: str | bytes) -> bytes:
     """The functions take text and bytea alike."""
-    return copies.encoded(value) if isinstance(value, str) else value
+    return sliced.encoded(value) if isinstance(value, str) else value
 
 
 # ---------------------------------------------------------------- digests
@@ -51,7 +51,7 @@ def digest(data: str | bytes, name: str) -> bytes:
 def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
     """The keyed digest of data."""
     make, key = _hash(name), as_bytes(key)
-    if len(key) > copies.SMALL:  # HMAC's first step for a key that is longer than a block
+    if len(key) > sliced.SMALL:  # HMAC's first step for a key that is longer than a block
         key = digested(make, key).digest()
     made: bytes = digested(partial(hmac.new, key, digestmod=make), as_bytes(data)).digest()
     return made
@@ -66,7 +66,7 @@ def crypt(password: str, salt: str) -> str:
     if salt[:3] in ("$2a", "$2y", "$2b") and salt[3:4] == "$":
         return on_thread(_blowfish, password, salt)
     if salt.startswith("$1$"):
-        return _md5(copies.encoded(password), salt[3:11].partition("$")[0].encode())
+        return _md5(sliced.encoded(password), salt[3:11].partition("$")[0].encode())
     if salt.startswith("$2") or len(salt) < 2 or salt[0] not in _ITOA64 + "_" or salt[1] not in _ITOA64:
         raise QueryError("invalid salt", "22023")
     raise unsupported("crypt() with DES", hint="Use gen_salt('bf').")
@@ -85,7 +85,7 @@ def _blowfish(password: str, salt: str) -> str:
 def _md5(password: bytes, salt: bytes) -> str:
     """FreeBSD's scheme: a thousand rounds of MD5, and an alphabet of its own."""
     hash_of = partial(hashlib.md5, usedforsecurity=False)
-    join: Callable[[Sequence[bytes]], bytes] = b"".join if len(password) <= copies.SMALL else copies.joined
+    join: Callable[[Sequence[bytes]], bytes] = b"".join if len(password) <= sliced.SMALL else sliced.joined
 
     def md5(*pieces: bytes) -> bytes:
         breathe()
@@ -174,7 +174,7 @@ def encrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
 
 def _through(cipher: Any, data: bytes) -> bytes:
     """What an encryptor or a decryptor makes of whole blocks."""
-    return copies.joined([*map(cipher.update, copies.slices(data, copies.SMALL)), cipher.finalize()])
+    return sliced.joined([*map(cipher.update, sliced.slices(data, sliced.SMALL)), cipher.finalize()])
 
 
 @implements("pg_decrypt")
@@ -195,7 +195,7 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     fill = plain[-1] if plain else 0
     if not 0 < fill <= block or plain[-fill:] != bytes([fill]) * fill:
         raise QueryError("decrypt error: Decryption failed", "39000")
-    return copies.part(plain, 0, len(plain) - fill)
+    return sliced.part(plain, 0, len(plain) - fill)
 
 
 # ---------------------------------------------------------------- random

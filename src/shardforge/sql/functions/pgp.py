@@ -14,8 +14,9 @@ from typing import Final
 
 import regex
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.functions.encoding import decode_base64, encode_base64
 from shardforge.sql.functions.matching import SECONDS_MAX
 from shardforge.sql.functions.pgp_options import Options, options_of
@@ -23,20 +24,19 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
 from shardforge.sql.types.tokens import group_of, patiently
 from shardforge.sql.types.values import Array
-from shardforge.turns import on_thread
 
 
 def _contents(data: str | bytes, options: Options) -> tuple[bytes, bytes]:
     """The form of a value in a message, and its bytes."""
     if isinstance(data, bytes):
         return b"b", data
-    text = copies.replaced(data, "\n", "\r\n") if options.convert_crlf else data
-    return b"u" if options.unicode_mode else b"t", copies.encoded(text)
+    text = sliced.replaced(data, "\n", "\r\n") if options.convert_crlf else data
+    return b"u" if options.unicode_mode else b"t", sliced.encoded(text)
 
 
 def _text(data: bytes, options: Options) -> str:
     text = encodings.decode(data, "UTF8")
-    return copies.replaced(text, "\r\n", "\n") if options.convert_crlf else text
+    return sliced.replaced(text, "\r\n", "\n") if options.convert_crlf else text
 
 
 def _not_text() -> QueryError:
@@ -54,7 +54,7 @@ def encrypt_for_password(data: str | bytes, password: str, options: str = "") ->
     from shardforge.sql.functions.pgp_messages import Literal, for_password
 
     chosen = options_of(options)
-    return for_password(Literal(*_contents(data, chosen)), copies.encoded(password), chosen)
+    return for_password(Literal(*_contents(data, chosen)), sliced.encoded(password), chosen)
 
 
 @implements("pgp_pub_encrypt_text", "pgp_pub_encrypt_bytea")
@@ -70,8 +70,8 @@ def _opened(message: bytes, key: bytes | None, password: str) -> tuple[bytes, by
     from shardforge.sql.functions.pgp_messages import opened_by_key, opened_by_password
 
     if key is None:
-        return opened_by_password(_binary(message), copies.encoded(password))
-    return opened_by_key(_binary(message), _binary(key), copies.encoded(password))
+        return opened_by_password(_binary(message), sliced.encoded(password))
+    return opened_by_key(_binary(message), _binary(key), sliced.encoded(password))
 
 
 @implements("pgp_sym_decrypt_bytea")
@@ -136,7 +136,7 @@ def _remainders() -> list[int]:
 
 def _checksum(data: bytes) -> bytes:
     value, remainders = 0xB704CE, _remainders()
-    for piece in copies.slices(data, copies.STRETCH):
+    for piece in sliced.slices(data, sliced.STRETCH):
         for byte in piece:
             value = (value & 0xFFFF) << 8 ^ remainders[value >> 16 ^ byte]
     return value.to_bytes(3, "big")
@@ -146,10 +146,10 @@ def _checksum(data: bytes) -> bytes:
 def armor(data: bytes, keys: Array | None = None, values: Array | None = None) -> str:
     """Data as text, with headers."""
     headers = zip(keys.elements, values.elements, strict=False) if keys is not None and values is not None else ()
-    first = copies.grown(chain.from_iterable((str(key), ": ", str(value), "\n") for key, value in headers))
+    first = sliced.grown(chain.from_iterable((str(key), ": ", str(value), "\n") for key, value in headers))
     lines = encode_base64(data)
     last = f"={base64.b64encode(_checksum(data)).decode()}\n-----END PGP MESSAGE-----\n"
-    return copies.enclosed(
+    return sliced.enclosed(
         "-----BEGIN PGP MESSAGE-----\n", [first, lines], "\n", last if lines[-1:] in ("", "\n") else "\n" + last
     )
 
@@ -160,10 +160,10 @@ def _corrupt() -> QueryError:
 
 def _armored(text: str) -> tuple[str, str, str]:
     """Its lines of headers, its data and its checksum; RFC 9580 leaves the checksum out."""
-    text = copies.replaced(text, "\r\n", "\n")
-    seconds = SECONDS_MAX + len(text) / copies.PIECE  # only what is no armor makes the search try many ways
+    text = sliced.replaced(text, "\r\n", "\n")
+    seconds = SECONDS_MAX + len(text) / sliced.PIECE  # only what is no armor makes the search try many ways
     try:
-        if len(text) <= copies.SMALL:
+        if len(text) <= sliced.SMALL:
             found = patiently(_ARMOR.search, text, seconds_max=seconds)
         else:
             found = on_thread(partial(_ARMOR.search, concurrent=True, timeout=seconds), text)
@@ -179,7 +179,7 @@ def dearmor(text: str) -> bytes:
     """The data of an armored text. Raises: 39000."""
     _, symbols, checksum = _armored(text)
     try:
-        data = base64.b64decode(symbols) if len(symbols) <= copies.PIECE else decode_base64(symbols)
+        data = base64.b64decode(symbols) if len(symbols) <= sliced.PIECE else decode_base64(symbols)
     except (ValueError, QueryError):
         raise _corrupt() from None
     if checksum and base64.b64decode(checksum) != _checksum(data):
@@ -191,6 +191,6 @@ def dearmor(text: str) -> bytes:
 def armor_headers(text: str) -> Iterator[tuple[str, str]]:
     """(key, value) of each header. Raises: 39000."""
     headers = _armored(text)[0]
-    for line in headers.splitlines() if len(headers) <= copies.SMALL else filter(None, copies.split(headers, "\n")):
-        at = copies.find(line, ": ")
-        yield (line, "") if at < 0 else (copies.cut(line, 0, at), copies.cut(line, at + 2, len(line)))
+    for line in headers.splitlines() if len(headers) <= sliced.SMALL else filter(None, sliced.split(headers, "\n")):
+        at = sliced.find(line, ": ")
+        yield (line, "") if at < 0 else (sliced.cut(line, 0, at), sliced.cut(line, at + 2, len(line)))

@@ -19,8 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, mlkem, padding, rsa, x
 from cryptography.hazmat.primitives.keywrap import aes_key_unwrap, aes_key_wrap
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.pgp_packets import (
     Reader,
     authenticated,
@@ -33,7 +34,6 @@ from shardforge.sql.functions.pgp_packets import (
     mpi,
     packets,
 )
-from shardforge.turns import breathe
 
 _SIGNATURE, _SECRET_KEY, _PUBLIC_KEY, _SECRET_SUBKEY, _PUBLIC_SUBKEY = 2, 5, 6, 7, 14
 _SUBKEY_REVOCATION: Final = 0x28
@@ -323,7 +323,7 @@ def _key(tag: int, body: bytes) -> Key | None:
         raise QueryError("Only V4 and V6 key packets are supported", "39000")
     if algorithm not in _SCHEMES:
         return None
-    if len(body) > copies.SMALL:
+    if len(body) > sliced.SMALL:
         raise corrupt()
     reader.take(4 if version == 6 else 0)  # the length of the public part
     scheme = _SCHEMES[algorithm](reader)

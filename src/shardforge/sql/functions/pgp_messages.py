@@ -20,8 +20,9 @@ from typing import Any, Final, NamedTuple
 from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.keywrap import InvalidUnwrap
 
-from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.pgp_keys import Key, encryption_key, keys_of
 from shardforge.sql.functions.pgp_options import Options
 from shardforge.sql.functions.pgp_packets import (
@@ -38,7 +39,6 @@ from shardforge.sql.functions.pgp_packets import (
     packets,
 )
 from shardforge.sql.functions.text import check_length
-from shardforge.turns import breathe
 
 _FOR_KEY, _FOR_PASSWORD, _COMPRESSED, _UNPROTECTED, _LITERAL, _PROTECTED = 1, 3, 8, 9, 11, 18
 _PASSED_OVER: Final = frozenset({2, 4, 10, 21})
@@ -84,7 +84,7 @@ def for_password(literal: Literal, password: bytes, options: Options) -> bytes:
     if options.sess_key or number != options.cipher_algo:
         session = secrets.token_bytes(cipher_of(options.cipher_algo).key_size)
         key, sealed = session, cipher_of(number).encrypted(key, bytes((options.cipher_algo,)) + session)
-    return copies.joined([packet(_FOR_PASSWORD, bytes((4, number)), s2k, sealed), _encrypted(literal, key, options)])
+    return sliced.joined([packet(_FOR_PASSWORD, bytes((4, number)), s2k, sealed), _encrypted(literal, key, options)])
 
 
 def for_key(literal: Literal, exported: bytes, options: Options) -> bytes:
@@ -93,14 +93,14 @@ def for_key(literal: Literal, exported: bytes, options: Options) -> bytes:
     with _library_errors():
         sealed = key.scheme.sealed(key, bytes((options.cipher_algo,)), session)
     first = packet(_FOR_KEY, b"\3", key.id, bytes((key.algorithm,)), sealed)
-    return copies.joined([first, _encrypted(literal, session, options)])
+    return sliced.joined([first, _encrypted(literal, session, options)])
 
 
 def _encrypted(literal: Literal, key: bytes, options: Options) -> bytes:
     plain = packet(_LITERAL, literal.form, bytes(5), literal.data)
     if options.compress_algo and options.compress_level:
         deflate = zlib.compressobj(options.compress_level, wbits=-15 if options.compress_algo == _ZIP else 15)
-        pieces = map(deflate.compress, copies.slices(plain, copies.SMALL))
+        pieces = map(deflate.compress, sliced.slices(plain, sliced.SMALL))
         plain = packet(_COMPRESSED, bytes((options.compress_algo,)), *pieces, deflate.flush())
     cipher = cipher_of(options.cipher_algo)
     prefix = secrets.token_bytes(cipher.block_size)
@@ -108,9 +108,9 @@ def _encrypted(literal: Literal, key: bytes, options: Options) -> bytes:
     if options.disable_mdc:
         first = cipher.encrypted(key, prefix)
         return packet(_UNPROTECTED, first, cipher.encrypted(key, plain, first[2:]))
-    checked = copies.joined([prefix, plain, _CHECK])
+    checked = sliced.joined([prefix, plain, _CHECK])
     return packet(
-        _PROTECTED, b"\1", cipher.encrypted(key, copies.joined([checked, digest_of(_SHA1, checked).digest()]))
+        _PROTECTED, b"\1", cipher.encrypted(key, sliced.joined([checked, digest_of(_SHA1, checked).digest()]))
     )
 
 
@@ -213,7 +213,7 @@ def _protected(body: bytes, session: _Session) -> bytes:
     reader = Reader(body)
     version = reader.number()
     if version == 2:
-        return copies.joined(list(_chunks(reader, session.key)))
+        return sliced.joined(list(_chunks(reader, session.key)))
     if version != 1:
         raise corrupt()
     cipher = cipher_of(session.cipher)
@@ -221,7 +221,7 @@ def _protected(body: bytes, session: _Session) -> bytes:
     checked = whole.take(whole.left - 20)
     if not (hmac.compare_digest(digest_of(_SHA1, checked).digest(), whole.rest()) and checked.endswith(_CHECK)):
         raise corrupt()
-    return copies.part(checked, cipher.block_size + 2, len(checked) - len(_CHECK))
+    return sliced.part(checked, cipher.block_size + 2, len(checked) - len(_CHECK))
 
 
 def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
@@ -246,7 +246,7 @@ def _literal(plain: bytes, *, inflated: bool = False) -> Literal:
         raise corrupt()
     tag, reader = found[0][0], Reader(found[0][1])
     if tag == _COMPRESSED and not inflated:
-        return _literal(copies.joined(list(_inflated(reader.number(), reader.rest()))), inflated=True)
+        return _literal(sliced.joined(list(_inflated(reader.number(), reader.rest()))), inflated=True)
     if tag != _LITERAL:
         raise corrupt()
     form, _name, _time = reader.take(1), reader.counted(), reader.take(4)
@@ -262,9 +262,9 @@ def _inflated(algorithm: int, data: bytes) -> Iterator[bytes]:
         raise QueryError("Unsupported compression algorithm", "39000")
     state: Any = bz2.BZ2Decompressor() if algorithm == _BZIP2 else zlib.decompressobj(-15 if algorithm == _ZIP else 15)
     total = 0
-    for piece in copies.slices(data, copies.SMALL):
+    for piece in sliced.slices(data, sliced.SMALL):
         pending = piece
-        while not state.eof and (made := state.decompress(pending, copies.SMALL)):
+        while not state.eof and (made := state.decompress(pending, sliced.SMALL)):
             pending = b"" if algorithm == _BZIP2 else state.unconsumed_tail
             total += len(made)
             check_length(total)

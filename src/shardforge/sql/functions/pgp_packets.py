@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.ciphers import Cipher, aead, algorithms, mod
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, on_thread
 from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.pgp_options import ARGON2, DIGESTS, ITERATED, SALTED, SIMPLE, Options
 from shardforge.sql.functions.text import concatenate
-from shardforge.turns import breathe, on_thread
 
 ARGON2_MEMORY_MAX: Final = 1 << 20
 """Kilobytes."""
@@ -49,7 +49,7 @@ class Reader:
         if not 0 <= size <= self.left:
             raise corrupt()
         self.at += size
-        return copies.part(self.data, self.at - size, self.at)
+        return sliced.part(self.data, self.at - size, self.at)
 
     def rest(self) -> bytes:
         """All bytes that are left."""
@@ -89,14 +89,14 @@ def packets(data: bytes) -> Iterator[tuple[int, bytes]]:
         while 224 <= (first := reader.number()) < 255:
             pieces.append(reader.take(1 << (first & 31)))
             breathe()
-        yield head & 63, copies.joined([*pieces, reader.take(reader.length(first))])
+        yield head & 63, sliced.joined([*pieces, reader.take(reader.length(first))])
 
 
 def packet(tag: int, *body: bytes) -> bytes:
     """A packet of a type."""
     size = sum(map(len, body))
     length = bytes((size,)) if size < 192 else b"\xff" + size.to_bytes(4)
-    return copies.joined([bytes((0xC0 | tag,)), length, *body])
+    return sliced.joined([bytes((0xC0 | tag,)), length, *body])
 
 
 def mpi(data: bytes) -> bytes:
@@ -123,11 +123,11 @@ class Symmetric(NamedTuple):
         """Data in cipher feedback mode. Its key stream is what CBC makes of the first block followed by the data."""
         encrypt = Cipher(self.algorithm(key), modes.CBC(bytes(self.block_size))).encryptor().update
         made, stream = [], encrypt(start or bytes(self.block_size))
-        for piece in copies.slices(data, copies.SMALL):
+        for piece in sliced.slices(data, sliced.SMALL):
             stream += encrypt(piece)
             made.append(_mixed(piece, stream))
             stream = stream[len(piece) :]
-        return copies.joined(made)
+        return sliced.joined(made)
 
     def decrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
         """What `encrypted` was given. The key stream is each block before, encrypted by itself."""
@@ -135,11 +135,11 @@ class Symmetric(NamedTuple):
             raise corrupt()
         encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update
         made, stream = [], encrypt(start or bytes(self.block_size))
-        for piece in copies.slices(data, copies.SMALL):
+        for piece in sliced.slices(data, sliced.SMALL):
             stream += encrypt(piece)
             made.append(_mixed(piece, stream))
             stream = stream[len(piece) :]
-        return copies.joined(made)
+        return sliced.joined(made)
 
 
 def _mixed(piece: bytes, stream: bytes) -> bytes:
@@ -212,12 +212,12 @@ def key_of_password(s2k: Reader, password: bytes, size: int) -> bytes:
     digest = s2k.number()
     once = password if mode == SIMPLE else concatenate(s2k.take(8), password)
     count = max(_count(s2k.number()), len(once)) if mode == ITERATED else len(once)
-    many = once * (copies.SMALL // len(once)) if 0 < len(once) < copies.SMALL else once
+    many = once * (sliced.SMALL // len(once)) if 0 < len(once) < sliced.SMALL else once
     key, zeros = b"", b""
     while len(key) < size:
         state = digest_of(digest, zeros)
         for done in range(0, count, len(many) or 1):
-            for piece in copies.slices(memoryview(many)[: count - done], copies.SMALL):
+            for piece in sliced.slices(memoryview(many)[: count - done], sliced.SMALL):
                 state.update(piece)
             breathe()
         key, zeros = key + state.digest(), zeros + b"\0"

@@ -12,8 +12,9 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.numeric import numeric_sub
@@ -34,7 +35,6 @@ from shardforge.sql.types.ranges import (
 )
 from shardforge.sql.types.values import Array, Multirange, Range
 from shardforge.storedtypes import range_of
-from shardforge.turns import breathe, each
 
 Parts: TypeAlias = Sequence[Range]
 Relation: TypeAlias = Callable[[Bounds, Parts, Parts], bool]

@@ -10,15 +10,15 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Final
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.matching import Found
 from shardforge.sql.functions.pattern import similar_to_escape
 from shardforge.sql.functions.regex import Regex, compile_regex
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
 
 
 @implements("textregexeq", "nameregexeq")
@@ -79,7 +79,7 @@ implements("regexp_match_no_flags")(lambda text, pattern: regexp_match(text, pat
 @implements("regexp_matches")
 def regexp_matches(text: str, pattern: str, flags: str) -> Iterator[Array]:
     """The submatches of the first match, or of all with g."""
-    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
     for found in regex.matches(text, captures=True):
         yield _row(found, regex.groups)
         if "g" not in flags:
@@ -160,7 +160,7 @@ def regexp_substr(text: str, pattern: str, start: int = 1, n: int = 1, flags: st
         raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
     regex = compile_regex(pattern, _without_global(flags, "regexp_substr()"))
     span = _nth_span(regex, text, start, n, group)
-    return None if span is None else copies.cut(text, *span)
+    return None if span is None else sliced.cut(text, *span)
 
 
 @implements("textregexsubstr")
@@ -188,17 +188,17 @@ _REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for
 def _parts(replacement: str) -> Iterator[str | int]:
     """Its plain texts, and the numbers of the submatches between them: 0 for the whole match."""
     done = at = 0
-    while (at := copies.find(replacement, "\\", at)) >= 0:
+    while (at := sliced.find(replacement, "\\", at)) >= 0:
         meant = _REFERENCES.get(replacement[at + 1 : at + 2])
         if meant is not None:
             if done < at:
-                yield copies.cut(replacement, done, at)
+                yield sliced.cut(replacement, done, at)
             yield meant
             done = at + 2
         at += 2
         breathe()
     if done < len(replacement):
-        yield copies.cut(replacement, done, len(replacement))
+        yield sliced.cut(replacement, done, len(replacement))
 
 
 @lru_cache(maxsize=64)
@@ -215,7 +215,7 @@ def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> 
     for count, found in enumerate(regex.matches(text, start, captures=captures), 1):
         if n and count < n:
             continue
-        yield copies.cut(text, done, found.start())
+        yield sliced.cut(text, done, found.start())
         for part in template:
             if isinstance(part, str):
                 yield part
@@ -224,7 +224,7 @@ def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> 
         done = found.end()
         if n:
             break
-    yield copies.cut(text, done, len(text))
+    yield sliced.cut(text, done, len(text))
 
 
 @implements("textregexreplace", "textregexreplace_noopt")
@@ -237,8 +237,8 @@ def textregexreplace(text: str, pattern: str, replacement: str, flags: str = "")
             hint="If you meant to use regexp_replace() with a start parameter, cast the fourth argument to "
             "integer explicitly.",
         )
-    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
-    return copies.grown(_replaced(text, regex, replacement, 0, 0 if "g" in flags else 1))
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
+    return sliced.grown(_replaced(text, regex, replacement, 0, 0 if "g" in flags else 1))
 
 
 @implements(
@@ -253,9 +253,9 @@ def textregexreplace_extended(
     _positive(start, "start")
     if n is not None and n < 0:
         raise QueryError(f'invalid value for parameter "n": {n}', "22023")
-    regex = compile_regex(pattern, copies.replaced(flags, "g", ""))
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
     wanted = (0 if "g" in flags else 1) if n is None else n
-    return copies.grown(_replaced(text, regex, replacement, start - 1, wanted))
+    return sliced.grown(_replaced(text, regex, replacement, start - 1, wanted))
 
 
 # ---------------------------------------------------------------- splitting
@@ -282,6 +282,6 @@ def _split(regex: Regex, text: str) -> Iterator[str]:
         # Degenerate matches at the ends of the text, or where the last match ended, split nothing.
         if begin == end and (begin >= len(text) or end <= done):
             continue
-        yield copies.cut(text, done, begin)
+        yield sliced.cut(text, done, begin)
         done = end
-    yield copies.cut(text, done, len(text))
+    yield sliced.cut(text, done, len(text))

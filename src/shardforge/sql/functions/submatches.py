@@ -18,10 +18,10 @@ from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Final
 
-from shardforge import copies
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.matching import Backtracking, Linear, Span, Subject, linear, too_complex
 from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
-from shardforge.turns import each
 
 STEPS_MAX: Final = 10_000_000
 """Questions to the matchers about one match."""
@@ -210,8 +210,8 @@ class Dissection:
         text, size = self._subject.text, last - first
         # Copies in a row are equal to themselves, shifted by one copy.
         return not count or (
-            text.startswith(copies.cut(text, first, last), begin)
-            and text.startswith(copies.cut(text, begin, end - size), begin + size)
+            text.startswith(sliced.cut(text, first, last), begin)
+            and text.startswith(sliced.cut(text, begin, end - size), begin + size)
         )
 
     def _repeats(self, tree: Tree, begin: int, end: int) -> bool:

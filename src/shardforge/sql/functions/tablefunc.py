@@ -12,13 +12,13 @@ from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_record import Column
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import apply_typmod, input_function
-from shardforge.turns import breathe
 
 TEXT_ROWS: Final = 15751
 """crosstab(text), whose place the function takes that runs a query and gives each row as an array of texts."""

@@ -10,9 +10,11 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, AnyStr
 
-from shardforge import copies, letters
-from shardforge.copies import PIECE, SMALL, STRETCH
+from shardforge import letters
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import PIECE, SMALL, STRETCH
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.strings import (
     bpchar_coercion,
@@ -23,7 +25,6 @@ from shardforge.sql.types.strings import (
     varchar_coercion,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each
 
 LENGTH_BYTES_MAX = 1_073_741_819
 
@@ -57,9 +58,9 @@ def initcap(text: str) -> str:
     if len(text) <= STRETCH:
         return words.sub(_capitalized, text)
     # Each piece is read with the character before it, which says whether it begins amid a word.
-    return copies.grown(
+    return sliced.grown(
         words.sub(_capitalized, (text[at - 1] if at else " ") + piece)[1:]
-        for at, piece in zip(range(0, len(text), STRETCH), copies.slices(text, STRETCH), strict=True)
+        for at, piece in zip(range(0, len(text), STRETCH), sliced.slices(text, STRETCH), strict=True)
     )
 
 
@@ -73,12 +74,12 @@ def octet_length(text: str) -> int:
     """Bytes of the text in UTF-8."""
     if text.isascii():
         return len(text)
-    return len(text.encode()) if len(text) <= SMALL else sum(map(octet_length, copies.slices(text, SMALL)))
+    return len(text.encode()) if len(text) <= SMALL else sum(map(octet_length, sliced.slices(text, SMALL)))
 
 
 implements("textlen")(len)
 implements("bit_length(text)")(lambda text: 8 * octet_length(text))
-implements("text_reverse")(copies.backwards)
+implements("text_reverse")(sliced.backwards)
 
 
 @implements("repeat")
@@ -86,14 +87,14 @@ def repeat(text: str, count: int) -> str:
     """`count` copies; none when negative."""
     if count > 0 and octet_length(text) * count > LENGTH_BYTES_MAX:
         raise _too_large()
-    return text * count if len(text) * count <= PIECE else copies.grown(cycled(text, len(text) * count))
+    return text * count if len(text) * count <= PIECE else sliced.grown(cycled(text, len(text) * count))
 
 
 def cycled(text: AnyStr, length: int) -> Iterator[AnyStr]:
     """The first `length` characters or bytes of the endlessly repeated text, in pieces with a breath after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):
-        yield from copies.slices(copies.section(block, 0, length - at), PIECE)
+        yield from sliced.slices(sliced.section(block, 0, length - at), PIECE)
 
 
 @implements("ascii")
@@ -121,7 +122,7 @@ def character(code: int) -> str:
 
 def _in_a_row(*values: Any) -> Any:
     """Long texts, or long bytes, as one."""
-    return copies.enclosed("", values, "", "") if isinstance(values[0], str) else copies.joined(values)
+    return sliced.enclosed("", values, "", "") if isinstance(values[0], str) else sliced.joined(values)
 
 
 @implements("text_substr", "bytea_substr", "bitsubstr")
@@ -130,14 +131,14 @@ def substring(value: Any, start: int, length: int) -> Any:
     if length < 0:
         raise QueryError("negative substring length not allowed", "22011")
     first, end = start - 1 if start > 0 else 0, start + length - 1 if start + length > 0 else 0
-    return value[first:end] if length <= PIECE else copies.section(value, first, end)
+    return value[first:end] if length <= PIECE else sliced.section(value, first, end)
 
 
 @implements("text_substr_no_len", "bytea_substr_no_len", "bitsubstr_no_len")
 def rest_from(value: Any, start: int) -> Any:
     """The string from a position on."""
     first = start - 1 if start > 0 else 0
-    return value[first:] if len(value) <= PIECE else copies.section(value, first, len(value))
+    return value[first:] if len(value) <= PIECE else sliced.section(value, first, len(value))
 
 
 @implements("textoverlay", "byteaoverlay", "bitoverlay")
@@ -150,7 +151,7 @@ def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
         raise QueryError("integer out of range", "22003")
     if len(value) + len(replacement) <= PIECE:
         return value[: start - 1] + replacement + value[max(end - 1, 0) :]
-    return _in_a_row(copies.section(value, 0, start - 1), replacement, rest_from(value, end))
+    return _in_a_row(sliced.section(value, 0, start - 1), replacement, rest_from(value, end))
 
 
 implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
@@ -161,7 +162,7 @@ implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
 @implements("textpos", "byteapos")
 def position_of(value: Any, part: Any) -> int:
     """Where a part begins, from 1; 0 when it is not there."""
-    found: int = value.find(part) if len(value) <= PIECE else copies.find(value, part)
+    found: int = value.find(part) if len(value) <= PIECE else sliced.find(value, part)
     return found + 1
 
 
@@ -171,7 +172,7 @@ implements("text_starts_with")(lambda text, prefix: text.startswith(prefix))
 @implements("text_left")
 def left(text: str, count: int) -> str:
     """The first characters; all but the last ones when `count` is negative."""
-    return text[:count] if len(text) <= PIECE else copies.cut(text, *slice(count).indices(len(text))[:2])
+    return text[:count] if len(text) <= PIECE else sliced.cut(text, *slice(count).indices(len(text))[:2])
 
 
 @implements("text_right")
@@ -179,7 +180,7 @@ def right(text: str, count: int) -> str:
     """The last characters; all but the first ones when `count` is negative."""
     if not count:
         return ""
-    return text[-count:] if len(text) <= PIECE else copies.cut(text, *slice(-count, None).indices(len(text))[:2])
+    return text[-count:] if len(text) <= PIECE else sliced.cut(text, *slice(-count, None).indices(len(text))[:2])
 
 
 @implements("split_part")
@@ -197,8 +198,8 @@ def split_part(text: str, delimiter: str, position: int) -> str:
 
 
 def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
-    index = position - 1 if position > 0 else sum(map(len, copies.fields(text, delimiter))) + position
-    for some in copies.fields(text, delimiter):
+    index = position - 1 if position > 0 else sum(map(len, sliced.fields(text, delimiter))) + position
+    for some in sliced.fields(text, delimiter):
         if index < len(some):
             return some[index] if index >= 0 else ""
         index -= len(some)
@@ -211,19 +212,19 @@ def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
 @implements("ltrim", "ltrim1", "bytealtrim")
 def ltrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at the beginning."""
-    return copies.left_stripped(value, characters)
+    return sliced.left_stripped(value, characters)
 
 
 @implements("rtrim", "rtrim1", "byteartrim")
 def rtrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at the end."""
-    return copies.right_stripped(value, characters)
+    return sliced.right_stripped(value, characters)
 
 
 @implements("btrim", "btrim1", "byteatrim")
 def btrim(value: Any, characters: Any = " ") -> Any:
     """Without these characters at either end."""
-    return copies.stripped(value, characters)
+    return sliced.stripped(value, characters)
 
 
 def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
@@ -231,8 +232,8 @@ def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
     if len(text) + missing <= PIECE:
         padding = (fill * (missing // len(fill) + 1))[:missing]
         return padding + text if on_left else text + padding
-    filler, kept = cycled(fill, missing), copies.slices(text, PIECE)
-    return copies.grown(chain(filler, kept) if on_left else chain(kept, filler))
+    filler, kept = cycled(fill, missing), sliced.slices(text, PIECE)
+    return sliced.grown(chain(filler, kept) if on_left else chain(kept, filler))
 
 
 @implements("lpad")
@@ -267,9 +268,9 @@ def replace(text: str, old: str, new: str) -> str:
     if not old:
         return text
     if len(text) * len(new) > LENGTH_BYTES_MAX:
-        occurrences = sum(map(len, copies.fields(text, old))) - 1
+        occurrences = sum(map(len, sliced.fields(text, old))) - 1
         check_length(len(text) + occurrences * (len(new) - len(old)))
-    return copies.replaced(text, old, new)
+    return sliced.replaced(text, old, new)
 
 
 @implements("translate")
@@ -278,7 +279,7 @@ def translate(text: str, characters: str, replacements: str) -> str:
     table: dict[int, str] = {}
     for position, char in enumerate(each(characters)):
         table.setdefault(ord(char), replacements[position : position + 1])
-    return copies.translated(text, table)
+    return sliced.translated(text, table)
 
 
 # ---------------------------------------------------------------- joining (splitting is in `arrays_text`)
@@ -335,18 +336,18 @@ _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|u([
 @implements("unistr")
 def unistr(text: str) -> str:
     r"""Unicode escapes: \XXXX, \+XXXXXX, \uXXXX, \UXXXXXXXX; surrogate pairs are joined."""
-    return copies.grown(_unescaped(text))
+    return sliced.grown(_unescaped(text))
 
 
 def _unescaped(text: str) -> Iterator[str]:
     at = high = 0
-    while (start := copies.find(text, "\\", at)) >= 0:
+    while (start := sliced.find(text, "\\", at)) >= 0:
         breathe()
         match = _UNICODE_ESCAPE.match(text, start)
         assert match is not None, "all after the backslash is optional"
         if high and start > at:
             raise _odd_surrogate()
-        yield copies.cut(text, at, start)
+        yield sliced.cut(text, at, start)
         at = match.end()
         digits = match[2] or match[3] or match[4] or match[5]
         code = ord("\\") if match[1] else _code_point(digits)
@@ -359,7 +360,7 @@ def _unescaped(text: str) -> Iterator[str]:
         high = 0
     if high:
         raise _odd_surrogate()
-    yield copies.cut(text, at, len(text))
+    yield sliced.cut(text, at, len(text))
 
 
 def _odd_surrogate() -> QueryError:

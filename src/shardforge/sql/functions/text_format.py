@@ -11,10 +11,11 @@ from functools import cache, lru_cache
 from operator import length_hint
 from typing import Any
 
-from shardforge import copies
-from shardforge.copies import STRETCH
 from shardforge.errors import QueryError, abridged
 from shardforge.letters import folded
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -25,7 +26,6 @@ from shardforge.sql.types.network import format_cidr
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, quoted_name
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each
 
 TextOf = Callable[[EvalContext, Any], str]
 _TEXTUAL = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.CSTRING)
@@ -74,8 +74,8 @@ def reserved_words() -> frozenset[str]:
 def quote_ident(name: str) -> str:
     """The name as SQL would need it written."""
     if len(name) > STRETCH:
-        plain = all(_PLAIN_IDENTIFIER.fullmatch(name[0] + piece) for piece in copies.slices(name, STRETCH))
-        return name if plain else copies.quoted(name, _in_double_quotes)
+        plain = all(_PLAIN_IDENTIFIER.fullmatch(name[0] + piece) for piece in sliced.slices(name, STRETCH))
+        return name if plain else sliced.quoted(name, _in_double_quotes)
     if _PLAIN_IDENTIFIER.fullmatch(name) and name not in reserved_words():
         return name
     return _in_double_quotes(name)
@@ -89,7 +89,7 @@ def _in_double_quotes(name: str) -> str:
 def quote_literal(text: str) -> str:
     """The text as a literal; with a backslash in it, in the E'' form."""
     if len(text) > STRETCH:
-        return copies.enclosed("E" * (copies.find(text, "\\") >= 0), [copies.quoted(text, _in_quotes)], "", "")
+        return sliced.enclosed("E" * (sliced.find(text, "\\") >= 0), [sliced.quoted(text, _in_quotes)], "", "")
     return "E" + _in_quotes(text) if "\\" in text else _in_quotes(text)
 
 
@@ -130,7 +130,7 @@ def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
 
     def call(context: EvalContext, *args: Any) -> str:
         found = [texts[at](context, arg) for at, arg in enumerate(each(args)) if arg is not None]
-        return copies.enclosed("", found, "", "")
+        return sliced.enclosed("", found, "", "")
 
     return call
 
@@ -145,7 +145,7 @@ def concat_ws(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str
         if separator is None:
             return None
         found = [texts[at](context, arg) for at, arg in enumerate(each(args)) if arg is not None]
-        return copies.enclosed("", found, separator, "")
+        return sliced.enclosed("", found, separator, "")
 
     return call
 
@@ -188,7 +188,7 @@ def text_format(arg_types: tuple[int, ...], result_type: int) -> Callable[..., s
 
 def _number(digits: str) -> int:
     """A position or a width. Raises: 22003."""
-    if len(digits) > 9 and (len(copies.left_stripped(digits, "0")) > 10 or int(digits[-10:]) >= 2**31):
+    if len(digits) > 9 and (len(sliced.left_stripped(digits, "0")) > 10 or int(digits[-10:]) >= 2**31):
         raise QueryError("number is out of range", "22003")
     return int(digits[-10:])
 
@@ -206,18 +206,18 @@ class _Formatter:
         """The template with its specifiers replaced."""
         if len(template) <= STRETCH and sum(map(length_hint, each(self.args))) <= STRETCH:
             return _SPECIFIER.sub(self._replace, template)
-        return copies.grown(self._pieces(template))
+        return sliced.grown(self._pieces(template))
 
     def _pieces(self, template: str) -> Iterator[str]:
         at = 0
-        while (start := copies.find(template, "%", at)) >= 0:
+        while (start := sliced.find(template, "%", at)) >= 0:
             match = _LONG_SPECIFIER.match(template, start)
             assert match is not None, "all after the percent sign is optional"
-            yield copies.cut(template, at, start)
+            yield sliced.cut(template, at, start)
             yield self._replace(match)
             at = match.end()
             breathe()
-        yield copies.cut(template, at, len(template))
+        yield sliced.cut(template, at, len(template))
 
     def _take(self, position: str | None) -> int:
         if position is not None:
@@ -283,9 +283,9 @@ def parse_ident(text: str, strict: bool) -> Array:
 def _identifier_parts(text: str, *, strict: bool) -> Iterator[str]:
     at = 0
     while True:
-        part, at = _identifier_part(text, copies.run_end(_SPACE, text, at), after_dot=at > 0)
+        part, at = _identifier_part(text, sliced.run_end(_SPACE, text, at), after_dot=at > 0)
         yield part
-        at = copies.run_end(_SPACE, text, at)
+        at = sliced.run_end(_SPACE, text, at)
         if not text.startswith(".", at):
             break
         at += 1
@@ -306,9 +306,9 @@ def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
         if not part:
             raise _invalid_identifier(text, "Quoted identifier must not be empty.")
         return part, end
-    end = copies.run_end(_IDENTIFIER, text, at)
+    end = sliced.run_end(_IDENTIFIER, text, at)
     if end > at and text[at] not in "0123456789$":
-        return folded(copies.cut(text, at, end)), end
+        return folded(sliced.cut(text, at, end)), end
     if after_dot:
         raise _invalid_identifier(text, 'No valid identifier after ".".')
     if text[at : at + 1] == ".":

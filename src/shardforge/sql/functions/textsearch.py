@@ -13,9 +13,10 @@ from functools import lru_cache, reduce
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch_match import matches
@@ -44,7 +45,6 @@ from shardforge.sql.types.textsearch import (
 )
 from shardforge.sql.types.tokens import TokenPattern, group_of
 from shardforge.sql.types.values import Array, Jsonb
-from shardforge.turns import breathe, each
 
 _STOP: Final = Word("")
 """Stands for a word that the dictionary leaves out."""
@@ -329,7 +329,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
     while part := _WEB_OPERAND.match(text, at):
         breathe()
         before, phrase, word = (group_of(part, number) for number in (1, 2, 3))
-        minuses = copies.count(before, "-")
+        minuses = sliced.count(before, "-")
         negations = minuses if minuses <= _NEGATIONS_MAX else minuses % 2
         at, count = part.end(), count + 2 + negations
         check_query_size(count - 1)

@@ -16,9 +16,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.letters import folded
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.functions.fuzzystrmatch import unaccent
 from shardforge.sql.pgdata import stop_words
-from shardforge.turns import on_thread
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
 Files: TypeAlias = tuple[tuple[str, str], ...]

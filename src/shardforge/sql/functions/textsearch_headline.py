@@ -10,9 +10,10 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.functions.textsearch import Number, Pairs, operands_of, read_json, with_configuration
 from shardforge.sql.functions.textsearch_dictionaries import found_by
 from shardforge.sql.functions.textsearch_match import holds
@@ -24,7 +25,6 @@ from shardforge.sql.types.textsearch import Query, Word, parse_query
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.sql.types.tokens import check_short
 from shardforge.sql.types.values import Jsonb
-from shardforge.turns import ROWS, breathe, each
 
 _USUAL: Final = {
     "startsel": "<b>",
@@ -77,14 +77,14 @@ _NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uin
 
 def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool) -> list[_Piece]:
     """The tokens of a text. Unless all of it is shown, a space stands for each tag."""
-    made: list[_Piece] = [] if len(text) <= copies.STRETCH else LongList()
+    made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
     breathe()
     for count, token in enumerate(tokens(text), 1):
         if count % ROWS == 0:
             breathe()
         dictionaries = config.get(token.kind)
-        known = None if dictionaries is None else found_by(dictionaries, token.text[: copies.STRETCH])
+        known = None if dictionaries is None else found_by(dictionaries, token.text[: sliced.STRETCH])
         position += known is not None
         if token.kind in _WHOLE:
             continue
@@ -157,19 +157,19 @@ class _Headline:
         covers = like(pieces, _covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
         if self.fragments and covers:
             shown = [self._marked(_between(pieces, a, b)) for a, b in self._several(pieces, covers)]
-            return copies.enclosed("", shown, self.between, "")
+            return sliced.enclosed("", shown, self.between, "")
         first, last = self._best(pieces, covers)
         return self._marked(_between(pieces, first, last))
 
     def _marked(self, pieces: Iterable[_Piece]) -> str:
         shown = (piece for piece in pieces if not piece.again)
-        return copies.enclosed(
+        return sliced.enclosed(
             "", frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in shown), "", ""
         )
 
     def _is_bad_end(self, piece: _Piece) -> bool:
         return (not piece.found or piece.again) and (
-            piece.kind in _NO_ENDS or len(copies.encoded(piece.text)) <= self.short
+            piece.kind in _NO_ENDS or len(sliced.encoded(piece.text)) <= self.short
         )
 
     def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
@@ -321,8 +321,8 @@ def headline_of_json(config: Configuration, document: str, query: str, options: 
             return quote(headline(config, tree, query, options))
         breathe()
         if isinstance(tree, Pairs):
-            return copies.enclosed("{", frozen(f"{quote(name)}:{text(item)}" for name, item in tree.members), ",", "}")
-        return copies.enclosed("[", frozen(map(text, tree)), ",", "]") if isinstance(tree, list) else json.dumps(tree)
+            return sliced.enclosed("{", frozen(f"{quote(name)}:{text(item)}" for name, item in tree.members), ",", "}")
+        return sliced.enclosed("[", frozen(map(text, tree)), ",", "]") if isinstance(tree, list) else json.dumps(tree)
 
     return text(read_json(document))
 

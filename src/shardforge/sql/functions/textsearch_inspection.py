@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch_parser import tokens
 from shardforge.sql.functions.textsearch_words import current, dictionary_of, mappings
 from shardforge.sql.types.textsearch_names import PARSER, TOKENS
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe
 
 _DESCRIPTIONS: Final = {kind: (alias, description) for kind, alias, description in TOKENS}
 

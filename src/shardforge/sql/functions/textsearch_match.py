@@ -10,13 +10,13 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from shardforge.chunks import in_order
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import in_order
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.textsearch import POSITION_MAX, Both, Not, Query, TsVector, Word, parse_query
 from shardforge.sql.types.values import Array
-from shardforge.turns import ROWS, breathe, each
 
 Places = tuple[int, ...]
 Find = Callable[[Word], "Places | None"]

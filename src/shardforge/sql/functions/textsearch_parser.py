@@ -15,9 +15,10 @@ from typing import Final, NamedTuple
 
 import regex
 
-from shardforge import copies, letters
+from shardforge import letters
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.types.textsearch_names import TOKENS
-from shardforge.turns import on_thread
 
 _KINDS: Final = {alias: number for number, alias, _ in TOKENS}
 BLANK: Final = _KINDS["blank"]
@@ -134,8 +135,8 @@ for _several in ("word", "url_path", "url", "tag"):
 
 def _kind_of_word(word: str, kinds: tuple[int, int, int]) -> int:
     """One of the kinds for a word of ASCII letters, of letters, and with digits."""
-    if len(word) > copies.SMALL:
-        return kinds[max(kinds.index(_kind_of_word(part, kinds)) for part in copies.slices(word, copies.SMALL))]
+    if len(word) > sliced.SMALL:
+        return kinds[max(kinds.index(_kind_of_word(part, kinds)) for part in sliced.slices(word, sliced.SMALL))]
     if word.isascii():
         return kinds[0 if word.isalpha() else 2]
     return kinds[2 if _DIGIT.search(word) else 1]
@@ -147,13 +148,13 @@ _PARTS: Final = (_KINDS["hword_asciipart"], _KINDS["hword_part"], _KINDS["hword_
 
 
 def _matches(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
-    return pattern.finditer(text, at) if len(text) <= copies.SMALL else _matches_in_windows(pattern, text, at)
+    return pattern.finditer(text, at) if len(text) <= sliced.SMALL else _matches_in_windows(pattern, text, at)
 
 
 def _matches_in_windows(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
     """`re` keeps the interpreter, so it sees a window. A token that may go on behind that is matched on a thread."""
-    while found := pattern.match(text, at, at + copies.SMALL):
-        is_long = found.end() - at > copies.SMALL // 2
+    while found := pattern.match(text, at, at + sliced.SMALL):
+        is_long = found.end() - at > sliced.SMALL // 2
         if is_long or (found.lastgroup in ("blank", "script") and _TAG_BEGINS.match(text, at)):
             whole = on_thread(_whole_match, pattern, text, at)
             found = whole if is_long or whole.lastgroup == "tag" else found
@@ -171,7 +172,7 @@ def tokens(text: str) -> Iterator[Token]:
     if letters.interpreter_agrees(text):
         return _tokens(text)
     found = _tokens(letters.without_newer(text))
-    return (token._replace(text=copies.cut(text, token.start, token.end)) for token in found)
+    return (token._replace(text=sliced.cut(text, token.start, token.end)) for token in found)
 
 
 def _tokens(text: str) -> Iterator[Token]:
@@ -194,7 +195,7 @@ def _tokens(text: str) -> Iterator[Token]:
                 at, hidden = start, True
                 break
             elif form == "comment":
-                end = copies.find(text, "-->", at)
+                end = sliced.find(text, "-->", at)
                 if end < 0:
                     at, comments = start, False  # no other one has an end
                 else:
@@ -214,8 +215,8 @@ def _parts(found: re.Match[str]) -> Iterator[Token]:
         yield Token(_KINDS["url_path"], found["url_path"], *found.span("url_path"))
     else:
         whole = found["hyphenated"]
-        yield Token(_kind_of_word(copies.replaced(whole, "-", ""), _HYPHENATED), whole, *found.span("hyphenated"))
-        for place, part in enumerate(chain.from_iterable(copies.fields(whole, "-"))):
+        yield Token(_kind_of_word(sliced.replaced(whole, "-", ""), _HYPHENATED), whole, *found.span("hyphenated"))
+        for place, part in enumerate(chain.from_iterable(sliced.fields(whole, "-"))):
             if place:
                 yield Token(BLANK, "-", start - 1, start)
             yield Token(_kind_of_word(part, _PARTS), part, start, start + len(part))

@@ -10,6 +10,7 @@ from functools import cache
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import ROWS, breathe
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.textsearch_dictionaries import (
     Dictionaries,
@@ -29,7 +30,6 @@ from shardforge.sql.types.textsearch_names import (
     mappings_of,
     name_of,
 )
-from shardforge.turns import ROWS, breathe
 
 _BYTES_OF_CHARACTER_MAX: Final = 4
 _CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())

@@ -11,15 +11,15 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
 from shardforge.letters import folded, without_newer
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
-from shardforge.turns import ROWS, breathe, each
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _IN_WORD: Final = re.compile(r"[^\W_]*+")
@@ -34,12 +34,12 @@ _LIMITS: Final = {
 def words_of(text: str) -> Iterator[str]:
     """The words of a text, without regard to case."""
     text, end = without_newer(folded(text)), 0
-    if len(text) <= copies.SMALL:
+    if len(text) <= sliced.SMALL:
         yield from each(_WORD.findall(text))
         return
-    while (start := copies.run_end(_BETWEEN, text, end)) < len(text):
-        end = copies.run_end(_IN_WORD, text, start)
-        yield copies.cut(text, start, end)
+    while (start := sliced.run_end(_BETWEEN, text, end)) < len(text):
+        end = sliced.run_end(_IN_WORD, text, start)
+        yield sliced.cut(text, start, end)
         breathe()
 
 
@@ -48,7 +48,7 @@ def pieces_of(word: str) -> Iterable[str]:
     if len(word) <= ROWS:
         padded = f"  {word} "
         return [padded[at : at + 3] for at in range(len(word) + 1)]
-    long = copies.enclosed("  ", [word], "", " ")
+    long = sliced.enclosed("  ", [word], "", " ")
     return (long[at : at + 3] for at in each(range(len(word) + 1)))
 
 

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.sql.functions.encoding import digested
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.text import concatenate
 
 
 def _of_name(version: int, make: Callable[..., Any], space: bytes, name: str) -> bytes:
-    digest = digested(partial(make, usedforsecurity=False), concatenate(space, copies.encoded(name))).digest()
+    digest = digested(partial(make, usedforsecurity=False), concatenate(space, sliced.encoded(name))).digest()
     return uuid.UUID(bytes=digest[:16], version=version).bytes
 
 

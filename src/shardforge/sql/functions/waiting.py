@@ -16,8 +16,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import may_wait, waits
 from shardforge.sql.functions.registry import implements
-from shardforge.turns import may_wait, waits
 
 if TYPE_CHECKING:
     from shardforge.sql.functions.context import EvalContext

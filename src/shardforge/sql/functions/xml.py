@@ -9,9 +9,10 @@ from base64 import b64encode
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from shardforge import copies
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_build import plain_text
@@ -20,7 +21,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import is_array, type_by_oid
 from shardforge.sql.types.xml import declaration, declaration_end, declared, option_of, parse_xml, problem_of
-from shardforge.turns import breathe, each
 
 _MOMENTS: Final = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
 _ESCAPES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#x0d;"})
@@ -31,41 +31,41 @@ _IN_ATTRIBUTES: Final = str.maketrans(
 
 def attribute(name: str, text: str) -> str:
     """An attribute of an element."""
-    return copies.enclosed(f' {name}="', [copies.translated(text, _IN_ATTRIBUTES)], "", '"')
+    return sliced.enclosed(f' {name}="', [sliced.translated(text, _IN_ATTRIBUTES)], "", '"')
 
 
 def element_text(name: str, attributes: Sequence[str], content: Sequence[str]) -> str:
     """An element with content that is XML already."""
     rest = (">", *content, f"</{name}>") if content else ("/>",)
-    return copies.enclosed(f"<{name}", (*attributes, *rest), "", "")
+    return sliced.enclosed(f"<{name}", (*attributes, *rest), "", "")
 
 
 def joined(parts: Sequence[str]) -> str:
     """One after the other, behind one declaration of what they all agree on."""
     versions, alone = map(set, zip(*map(declared, parts), strict=True))
     first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
-    return copies.enclosed(first, list(map(_without_declaration, parts)), "", "")
+    return sliced.enclosed(first, list(map(_without_declaration, parts)), "", "")
 
 
 def _without_declaration(text: str) -> str:
-    start = copies.find(text, "<?xml")
+    start = sliced.find(text, "<?xml")
     while start >= 0:
         if (end := declaration_end(text, start)) > start:
-            return _both(copies.cut(text, 0, start), copies.cut(text, end, len(text)))
+            return _both(sliced.cut(text, 0, start), sliced.cut(text, end, len(text)))
         breathe()
-        start = copies.find(text, "<?xml", start + 1)
+        start = sliced.find(text, "<?xml", start + 1)
     return text
 
 
 def _both(left: str, right: str) -> str:
-    return copies.enclosed("", (left, right), "", "")
+    return sliced.enclosed("", (left, right), "", "")
 
 
 def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]:
     """How values of a type are written inside XML. Raises: 22008 for an infinite moment."""
     if is_array(oid):
         write = text_writer(type_by_oid(oid).element, escape=escape)
-        return lambda settings, value: copies.enclosed(
+        return lambda settings, value: sliced.enclosed(
             "",
             frozen(f"<element>{write(settings, item)}</element>" for item in each(value.elements) if item is not None),
             "",
@@ -75,9 +75,9 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
     if oid == oids.BOOL:
         return lambda settings, value: "true" if value else "false"
     if oid == oids.BYTEA:
-        return lambda settings, value: copies.grown(
+        return lambda settings, value: sliced.grown(
             some.hex().upper() if option_of(settings, "xmlbinary") == "hex" else b64encode(some).decode()
-            for some in copies.slices(value, 3 * copies.SMALL)
+            for some in sliced.slices(value, 3 * sliced.SMALL)
         )
 
     def text(settings: TypeSettings, value: Any) -> str:
@@ -86,7 +86,7 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
             what = "date" if oid == oids.DATE else "timestamp"
             detail = f"XML does not support infinite {what} values."
             raise QueryError(f"{what} out of range", "22008", detail=detail)
-        return copies.translated(found, _ESCAPES) if escape else found
+        return sliced.translated(found, _ESCAPES) if escape else found
 
     return text
 
@@ -94,7 +94,7 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
 @implements_aggregate("xmlagg")
 def _xmlagg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
     del arg_types, result_type
-    return AggregateImplementation(Pile, _added, lambda parts: copies.enclosed("", parts, "", "") if parts else None)
+    return AggregateImplementation(Pile, _added, lambda parts: sliced.enclosed("", parts, "", "") if parts else None)
 
 
 def _added(parts: list[str], part: str) -> list[str]:
@@ -116,9 +116,9 @@ implements("xmltotext")(str)
 @implements("xmlcomment")
 def xmlcomment(text: str) -> str:
     """A comment. Raises: 2200S."""
-    if copies.find(text, "--") >= 0 or text.endswith("-"):
+    if sliced.find(text, "--") >= 0 or text.endswith("-"):
         raise QueryError("invalid XML comment", "2200S")
-    return copies.enclosed("<!--", [text], "", "-->")
+    return sliced.enclosed("<!--", [text], "", "-->")
 
 
 @implements("xmlconcat2")

@@ -11,10 +11,10 @@ from importlib import import_module
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe, on_thread
 from shardforge.sql.parse.brackets import with_brackets
 from shardforge.sql.parse.libpg_query import SyntaxFailure, deparse_protobuf
 from shardforge.sql.parse.statements import LONG_TEXT, Node
-from shardforge.turns import breathe, on_thread
 
 _VARINT: Final = 0
 _WITH_LENGTH: Final = 2

@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from shardforge.copies import PIECE
+from shardforge.scheduler.sliced import PIECE
 
 _FILE_NAMES = {"linux": "libpg_query.so", "darwin": "libpg_query.dylib", "win32": "pg_query.dll"}
 _SHORT_TEXT = 50_000

@@ -19,9 +19,9 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.copies import text_of
+from shardforge.scheduler.sliced import text_of
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.parse.constants import LITERALS_MAX
-from shardforge.turns import breathe
 
 Node: TypeAlias = dict[str, Any]
 

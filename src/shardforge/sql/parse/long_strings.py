@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from shardforge import copies
-from shardforge.copies import cut, encoded, find, text_of
-from shardforge.turns import breathe
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import cut, encoded, find, text_of
+from shardforge.scheduler.yielding import breathe
 
 _LONG: Final = 100_000
 _TOKEN: Final = re.compile(r"['\"$]|--|/\*")
@@ -125,10 +125,10 @@ def _taken(text: str) -> list[_Taken] | None:
 def _next(text: str, at: int) -> re.Match[str] | None:
     """The next token from a place on that begins something whose inside is no SQL."""
     while at < len(text):
-        found = _TOKEN.search(text, at, at + copies.SMALL)  # a hundred times as slow as looking for one character
+        found = _TOKEN.search(text, at, at + sliced.SMALL)  # a hundred times as slow as looking for one character
         if found is not None:
             return found
-        at += copies.SMALL - 1  # one of two characters may lie across the end
+        at += sliced.SMALL - 1  # one of two characters may lie across the end
         breathe()
     return None
 
@@ -145,7 +145,7 @@ def _unquoted(text: str, start: int, end: int) -> str:
     """What a string stands for: of two quotes one remains."""
     pieces: list[str] = []
     while start < end:
-        stop = min(start + copies.PIECE, end)
+        stop = min(start + sliced.PIECE, end)
         if stop < end and text[stop - 1] == "'" and (stop - start - len(text[start:stop].rstrip("'"))) % 2:
             stop -= 1  # both are in the next one
         pieces.append(text[start:stop].replace("''", "'"))

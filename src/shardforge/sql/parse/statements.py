@@ -15,15 +15,15 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
-from shardforge import copies
-from shardforge.copies import cut
 from shardforge.errors import QueryError, abridged, too_deep
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import cut
+from shardforge.scheduler.yielding import breathe, bury_tree, on_thread
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
 from shardforge.sql.types import json_windows
 from shardforge.sql.types.long_trees import LongList
-from shardforge.turns import breathe, bury_tree, on_thread
 
 Node: TypeAlias = dict[str, Any]
 
@@ -134,7 +134,7 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
     if isinstance(result, SyntaxFailure):
         hint = (
             _AS_OF_HINT
-            if _AS_OF.search(text, max(result.position - copies.SMALL, 0), result.position + copies.SMALL)
+            if _AS_OF.search(text, max(result.position - sliced.SMALL, 0), result.position + sliced.SMALL)
             else ""
         )
         raise QueryError(result.message, _sqlstate(result.message), position=result.position, hint=hint)
@@ -148,7 +148,7 @@ def _sqlstate(message: str) -> str:
 
 def _in_windows(tree: bytes) -> Sequence[_Found]:
     try:
-        found = json_windows.decoded(JSONDecoder(), copies.decoded(tree))["stmts"]
+        found = json_windows.decoded(JSONDecoder(), sliced.decoded(tree))["stmts"]
     except RecursionError:
         raise too_deep() from None
     return LongList(_ReadStatement(**statement) for statement in found)
@@ -169,11 +169,11 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
 
     `with_literal_rows`: long lists of literals may come as such (`literal_rows`), in statements that are to be bound.
     """
-    if len(text) > copies.PIECE and (whole := _parse_shortened(text)) is not None:
+    if len(text) > sliced.PIECE and (whole := _parse_shortened(text)) is not None:
         return [whole]
     if with_literal_rows and len(text) > LONG_TEXT and (found_lists := _parse_marked(text)) is not None:
         return found_lists
-    encoded = copies.encoded(text, "surrogatepass")
+    encoded = sliced.encoded(text, "surrogatepass")
     shown = _SHOW_SHARDS.fullmatch(text)
     if shown is not None:
         return [_show_shards(text, shown[1])]
@@ -264,7 +264,7 @@ def parse_query(text: str) -> Node:
 def parse_type_name(text: str) -> Node:
     """The TypeName node of a type written as SQL, such as `numeric(10,2)[]`."""
     try:
-        statements = parse(copies.enclosed(_TYPE_PREFIX, [text], "", ""))
+        statements = parse(sliced.enclosed(_TYPE_PREFIX, [text], "", ""))
         (target,) = statements[0].node["SelectStmt"]["targetList"]
         name: Node = target["ResTarget"]["val"]["TypeCast"]["typeName"]
     except (QueryError, ValueError, KeyError, IndexError):

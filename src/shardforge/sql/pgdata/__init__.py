@@ -16,7 +16,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from shardforge.turns import each
+from shardforge.scheduler.yielding import each
 
 EXTENSION_OIDS: Final = range(14000, 16384)
 INFORMATION_OIDS: Final = range(13208, 13220)

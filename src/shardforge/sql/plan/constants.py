@@ -18,6 +18,7 @@ from functools import cache
 from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -25,7 +26,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion
-from shardforge.turns import breathe, parts
 
 B = TypeVar("B", bound=tree.BoundStatement)
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
@@ -17,7 +18,6 @@ from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.textsearch_names import name_of
 from shardforge.storedtypes import ENUM_OIDS, range_of, subtype_of
-from shardforge.turns import breathe
 
 
 @cache

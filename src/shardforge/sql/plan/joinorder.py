@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import is_dataclass, replace
 from typing import Any
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.early_limits import limit_before_outer_joins
@@ -20,7 +21,6 @@ from shardforge.sql.plan.late_subqueries import (
     with_late_subqueries,
 )
 from shardforge.sql.plan.logical import Apply, Relation, columns_of
-from shardforge.turns import breathe
 
 _CHANGES = (tree.Insert, tree.Update, tree.Delete)
 MANY_ROWS = 10_000.0

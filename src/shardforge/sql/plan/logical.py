@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.turns import breathe
 
 Relation = Any
 """A `tree.Relation` or an `Apply`."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Apply, Relation, columns_of, substitute
-from shardforge.turns import breathe
 
 Conditions = list[Expression]
 

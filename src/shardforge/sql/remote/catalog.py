@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from asyncio import Future
 
+from shardforge.scheduler.yielding import each, in_turns
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.snapshot import Change, Descriptor
@@ -15,7 +16,6 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.remote import messages
 from shardforge.sql.remote.messages import Define, Definition, Definitions, Encoded, Step
 from shardforge.sql.remote.transaction import Leader, RemoteCoordinator
-from shardforge.turns import each, in_turns
 from shardforge.txn.writes import WriteMemory
 
 

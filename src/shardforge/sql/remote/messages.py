@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from shardforge.copies import PIECE
+from shardforge.scheduler.sliced import PIECE
 from shardforge.sql.session.belongings import Belongings, Claim
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -16,7 +17,6 @@ from shardforge.sql.functions.registry import needs_leader
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import FUNCTION_ROWS
 from shardforge.sql.session.prepared import Prepared
-from shardforge.turns import breathe
 
 ROWS_MAX: Final = 500
 """A scan that may read more rows runs where they are."""

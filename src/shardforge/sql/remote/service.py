@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Final
 
-from shardforge.copies import PIECE, joined
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, serialization_failure
 from shardforge.ids import NodeId
-from shardforge.packing import packed, unpacked
+from shardforge.scheduler.packing import packed, unpacked
+from shardforge.scheduler.sliced import PIECE, joined
+from shardforge.scheduler.yielding import in_turns, paced
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import Descriptor
@@ -48,7 +49,6 @@ from shardforge.sql.remote.messages import (
 )
 from shardforge.sql.session.belongings import NOTHING, Belongings, belongings_of, restore
 from shardforge.sql.session.session import Session
-from shardforge.turns import in_turns, paced
 from shardforge.txn.coordinator import WaitPolicy
 from shardforge.txn.writes import WriteBuffer
 

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, TransactionError
+from shardforge.scheduler.yielding import in_turns
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.functions.draws import DRAWS_MAX, Draw
 from shardforge.sql.remote.catalog import RemoteCatalog
@@ -37,7 +38,6 @@ from shardforge.sql.session.outcome import Outcome, selected
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings import Settings
-from shardforge.turns import in_turns
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.writes import WriteMemory

@@ -14,10 +14,11 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec.msgpack import Decoder
 
-from shardforge.copies import PIECE
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
-from shardforge.packing import unpacked
+from shardforge.scheduler.packing import unpacked
+from shardforge.scheduler.sliced import PIECE
+from shardforge.scheduler.yielding import in_turns
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.router import Router
 from shardforge.sql.remote import messages
@@ -41,7 +42,6 @@ from shardforge.sql.remote.messages import (
 from shardforge.sql.remote.scans import pages
 from shardforge.sql.session.table_use import TableUse
 from shardforge.storage.newest_cache import Entry
-from shardforge.turns import in_turns
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Coordinator, Isolation, Locked, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.reads import Chunk

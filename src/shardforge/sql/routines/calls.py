@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import BindEnvironment, polymorphic
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.procedures import ProcedureCall, bind_procedure
@@ -48,7 +49,6 @@ from shardforge.sql.routines.variables import Names
 from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
-from shardforge.turns import breathe
 
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""

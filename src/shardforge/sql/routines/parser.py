@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.reader import Reader, TypeOf
 from shardforge.sql.routines.syntax import Body, Dynamic, Fragment, Into, Statement, Target
 from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.types import oids
-from shardforge.turns import breathe
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.conditions import checked_state, states_of
@@ -17,7 +18,6 @@ from shardforge.sql.routines.scanner import Token, scan
 from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
-from shardforge.turns import breathe
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 

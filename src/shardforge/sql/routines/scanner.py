@@ -9,7 +9,7 @@ import re
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.turns import breathe
+from shardforge.scheduler.yielding import breathe
 
 _TOKEN: Final = re.compile(
     r"""

@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import BindEnvironment, tree, walk
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -25,7 +26,6 @@ from shardforge.sql.routines.fragments import Rows, Value, rows_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.validation import check_columns, only_expression, returns_whole_row
 from shardforge.sql.types import oids
-from shardforge.turns import each
 
 _UNKNOWN: Final = object()
 

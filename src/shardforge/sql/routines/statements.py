@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.chunks import Pile, frozen
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.pathways import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
@@ -24,7 +25,6 @@ from shardforge.sql.routines.raising import do_assert, do_diagnostics, do_raise
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Record
-from shardforge.turns import each
 
 PART: Final = "\0part"
 """The name of a block's savepoint, which no statement can write."""

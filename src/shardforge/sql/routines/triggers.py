@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
 from shardforge.sql.execute.triggers import Event

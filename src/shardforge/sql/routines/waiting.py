@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Coroutine, Generator
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import waits
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.waiting import MustWaitError, Steps
-from shardforge.turns import waits
 
 _CANNOT: Final = object()
 PAUSES_MAX: Final = 200

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
-from shardforge.turns import ROWS, each, in_turns
+from shardforge.scheduler.yielding import ROWS, each, in_turns
 from shardforge.txn.locks import LockStrength, LockTable
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.parse import parse
 from shardforge.sql.session import prepared_sql, temporary
-from shardforge.turns import breathe
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session

@@ -9,8 +9,8 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.types.base import bad_binary
 
 SIGNATURE = b"PGCOPY\n\xff\r\n\0"
@@ -66,7 +66,7 @@ class BinaryReader:
         return records
 
     def _read(self) -> list[list[BinaryField]]:
-        self._rest = copies.joined(self._pieces)
+        self._rest = sliced.joined(self._pieces)
         records: list[list[BinaryField]] = []
         try:
             if self.started or self._start():
@@ -141,7 +141,7 @@ class BinaryReader:
                 continue
             if position + length > end:
                 return None
-            fields.append(copies.part(data, position, position + length))
+            fields.append(sliced.part(data, position, position + length))
             position += length
         return fields, position
 

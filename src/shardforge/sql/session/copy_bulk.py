@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.copies import count
 from shardforge.errors import TransactionError, serialization_failure
+from shardforge.scheduler.sliced import count
+from shardforge.scheduler.yielding import paced
 from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
@@ -35,7 +36,6 @@ from shardforge.sql.session.copy_in import PIECE_BYTES, CopyIn, Insertion
 from shardforge.sql.session.copy_lines import LineReader
 from shardforge.sql.types.encodings import UTF8
 from shardforge.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
-from shardforge.turns import paced
 from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:

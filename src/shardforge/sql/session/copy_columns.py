@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import pyarrow as pa
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.columns.arrow import schema_of, writer
 from shardforge.sql.columns.arrow_texts import TextsOf, texts_of
@@ -17,7 +18,6 @@ from shardforge.sql.columns.scales import scales_of
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
-from shardforge.turns import on_thread
 
 if TYPE_CHECKING:
     from shardforge.sql.session.prepared import Prepared

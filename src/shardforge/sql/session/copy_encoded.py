@@ -13,15 +13,15 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from shardforge.copies import count
 from shardforge.ids import Timestamp
+from shardforge.scheduler.sliced import count
+from shardforge.scheduler.yielding import paced
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Reading, Sent
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.session.copy_defaults import Numbers
 from shardforge.sql.session.copy_in import CopyIn
-from shardforge.turns import paced
 from shardforge.txn.loaded import Source
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from shardforge import copies
-from shardforge.copies import cut, joined, text_of
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import cut, joined, text_of
 from shardforge.sql.bulk.escapes import has_numbers, unescaped, unescaped_bytes
 from shardforge.sql.session.copy_format import CopyFormat, Field
 from shardforge.sql.session.copy_lines import bad_format
@@ -46,7 +46,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
             start = end + 1
 
     def read(line: str) -> list[Field]:
-        if len(line) > copies.PIECE:
+        if len(line) > sliced.PIECE:
             return read_long(line)
         if "\\" not in line:
             fields: list[Field] = list(line.split(delimiter))
@@ -59,7 +59,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
 
 def _unescaped(line: str, start: int, end: int) -> str:
     """What a field between two places stands for."""
-    if end - start <= copies.PIECE:
+    if end - start <= sliced.PIECE:
         raw = line[start:end]
         return unescaped(raw) if "\\" in raw else raw
     if any(map(has_numbers, portions(line, start, end, "\\"))):
@@ -130,7 +130,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             at += 1
 
     def read(line: str) -> list[Field]:
-        if len(line) > copies.PIECE:
+        if len(line) > sliced.PIECE:
             return settled(careful_long(line))
         if quote not in line:
             plain: list[Field] = list(line.split(delimiter))

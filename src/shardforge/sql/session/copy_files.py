@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.catalog.roles import memberships
 from shardforge.sql.session.outcome import CopyIn, CopyOut, Outcome
-from shardforge.turns import on_thread
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from shardforge import copies
-from shardforge.copies import find
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import find
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.encodings import UTF8, encode
-from shardforge.turns import breathe
 
 _TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"})
 
@@ -62,7 +62,7 @@ def line_writer(form: CopyFormat) -> LineWriter:
     table, null, delimiter = _escapes(form), form.null, form.delimiter
 
     def escaped(field: str) -> str:
-        if len(field) > copies.PIECE:
+        if len(field) > sliced.PIECE:
             raise LargeFieldError
         return field.translate(table)
 
@@ -95,8 +95,8 @@ def _large_parts(fields: Sequence[Field], form: CopyFormat) -> Iterator[str]:
         quoted = form.csv and _is_quoted(field, number, form, alone=len(fields) == 1)
         if quoted:
             yield form.quote
-        for start in range(0, len(field), copies.PIECE):
-            part = field[start : start + copies.PIECE]
+        for start in range(0, len(field), sliced.PIECE):
+            part = field[start : start + sliced.PIECE]
             yield _doubled(part, form) if quoted else part if form.csv else part.translate(table)
         if quoted:
             yield form.quote
@@ -111,7 +111,7 @@ def header_writer(form: CopyFormat) -> LineWriter:
 def _csv_out(field: Field, offset: int, form: CopyFormat, *, alone: bool) -> str:
     if field is None:
         return form.null
-    if len(field) > copies.PIECE:
+    if len(field) > sliced.PIECE:
         raise LargeFieldError
     return form.quote + _doubled(field, form) + form.quote if _is_quoted(field, offset, form, alone=alone) else field
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from shardforge.copies import count
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.sliced import count
 from shardforge.sql.bulk.messages import Encoded
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.execute import ExecContext, Executable

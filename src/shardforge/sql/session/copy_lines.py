@@ -9,13 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from shardforge import copies
-from shardforge.copies import cut, find, text_of
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import cut, find, text_of
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.session.copy_format import CopyFormat
 from shardforge.sql.session.copy_long import stretch_end
 from shardforge.sql.types.encodings import Decoder
-from shardforge.turns import breathe
 
 _TEXT_LINE = re.compile(r"[^\\\r\n]*+(?:\\[^.][^\\\r\n]*+)*+", re.DOTALL)
 _TEXT_TO_END = re.compile(r"(?:[^\\\r\n]++|\\.)*+", re.DOTALL)
@@ -39,7 +39,7 @@ class _CsvLine:
 
     def end(self, text: str, start: int) -> int:
         """Where the line from `start` on ends, or what is complete of it."""
-        if len(text) - start <= copies.PIECE:
+        if len(text) - start <= sliced.PIECE:
             found = self._whole.match(text, start)
             assert found is not None, "a line may be empty"
             return found.end()
@@ -115,7 +115,7 @@ class LineReader:
     def _cut(self, text: str, *, final: bool) -> tuple[list[str], str]:
         """The complete lines, and what is left."""
         self.eol = self.eol or self._first_end(text, final=final)
-        if len(text) > copies.PIECE and not (self.eol and self.eol in text[: copies.PIECE]):
+        if len(text) > sliced.PIECE and not (self.eol and self.eol in text[: sliced.PIECE]):
             lines, rest = self._cut_with_care(text, final=final)
         elif self.eol and self._is_plain(text):
             breathe()

@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from shardforge import copies
-from shardforge.turns import breathe
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 
 _ESCAPE_MAX: Final = 4
 """Characters of the longest escape, which is an octal one."""
@@ -18,7 +18,7 @@ _ESCAPE_MAX: Final = 4
 
 def portion_end(text: str, start: int, escape: str) -> int:
     """Where the portion ends that begins at `start`."""
-    end = start + copies.PIECE
+    end = start + sliced.PIECE
     if end >= len(text):
         return len(text)
     last = text.rfind(escape, end - _ESCAPE_MAX, end)
@@ -51,4 +51,4 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:
     """What the portions between two places become."""
-    return copies.grown(map(convert, portions(text, start, end, escape)))
+    return sliced.grown(map(convert, portions(text, start, end, escape)))

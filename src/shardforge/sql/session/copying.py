@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from shardforge import copies
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.policies import limited_by
@@ -40,7 +41,6 @@ from shardforge.sql.types.registry import (
     output_function,
     send_function,
 )
-from shardforge.turns import parts
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree import OutputColumn
@@ -212,7 +212,7 @@ class _BinaryOut(_Out):
         async for rows in self._batches():
             for row in rows:
                 pieces = [due, *write(row)]
-                yield b"".join(pieces) if sum(map(len, pieces)) <= copies.PIECE else pieces
+                yield b"".join(pieces) if sum(map(len, pieces)) <= sliced.PIECE else pieces
                 due = b""
         yield due + TRAILER
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from shardforge.chunks import Pile
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.execute.operators import chunks
 from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.outcome import Outcome, Row
-from shardforge.turns import breathe
 
 
 class RowSource:

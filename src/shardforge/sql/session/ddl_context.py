@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.privileges import Access
@@ -15,7 +16,6 @@ from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.restricted import as_owner
 from shardforge.sql.session.settings import Settings
-from shardforge.turns import ROWS
 from shardforge.txn.coordinator import Transaction
 
 if TYPE_CHECKING:

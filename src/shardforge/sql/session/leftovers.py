@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.turns import breathe, each
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance

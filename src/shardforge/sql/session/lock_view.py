@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from shardforge.ids import TxnId
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.advisory import Tag
-from shardforge.turns import breathe
 from shardforge.txn.locks import LockStrength
 
 if TYPE_CHECKING:

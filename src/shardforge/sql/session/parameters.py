@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
 from shardforge.sql.routines.extra_checks import checks_in
@@ -144,7 +144,7 @@ def date_style(value: str, current: str) -> str:
     """What SET DateStyle = `value` makes of the current one: a style, an order of day and month, or both."""
     styles: set[str] = set()
     orders: set[str] = set()
-    for word in (abridged(copies.trimmed(part)).lower() for part in copies.split(value, ",")):
+    for word in (abridged(sliced.trimmed(part)).lower() for part in sliced.split(value, ",")):
         if word == "default":
             word_style, word_order = "ISO", "MDY"
         else:
@@ -335,7 +335,7 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
 
 def _checked(found: Parameter, value: str) -> str:
     is_text = found.normalize in (_any, _search_path) or found.name == "DateStyle"
-    if len(value) > copies.SMALL and not is_text:
+    if len(value) > sliced.SMALL and not is_text:
         value = _shortened(value)
     try:
         return found.normalize(value)

@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge.scheduler.yielding import Burial, bury
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.table_use import TableUse
-from shardforge.turns import Burial, bury
 
 if TYPE_CHECKING:
     from shardforge.sql.session.rules import Step

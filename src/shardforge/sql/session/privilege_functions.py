@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.ranges import TABLE_OID
@@ -56,7 +56,7 @@ _RIGHTS: Final = {
 
 def _listed(text: str) -> Iterator[str]:
     """The words of a comma-separated list."""
-    return (abridged(copies.trimmed(part)) for part in copies.split(text, ","))
+    return (abridged(sliced.trimmed(part)) for part in sliced.split(text, ","))
 
 
 def _wanted(kind: str, text: str) -> Wanted:

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from shardforge.errors import TransactionError
+from shardforge.scheduler.yielding import in_turns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.deferral import DeferralMark
-from shardforge.turns import in_turns
 
 if TYPE_CHECKING:
     from shardforge.sql.session.cursors import Cursor

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe, bury
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session import utility
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.shared_plans import prepare_shared
-from shardforge.turns import breathe, bury
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session

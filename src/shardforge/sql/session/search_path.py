@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import lru_cache
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, unbroken
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
-from shardforge.turns import breathe, unbroken
 
 
 def is_long(text: str) -> bool:
     """Whether others have their turns while it is read."""
-    return len(text) > copies.STRETCH
+    return len(text) > sliced.STRETCH
 
 
 def names_in(text: str) -> Iterator[str]:
@@ -36,9 +36,9 @@ def _names(text: str) -> Iterator[str]:
             if name is None or text[end : end + 1] not in (",", ""):
                 raise QueryError(f'invalid value for parameter "search_path": "{abridged(text)}"', "22023")
         else:
-            end = copies.find(text, ",", at)
+            end = sliced.find(text, ",", at)
             end = len(text) if end < 0 else end
-            name = abridged(copies.trimmed(copies.cut(text, at, end))).lower()
+            name = abridged(sliced.trimmed(sliced.cut(text, at, end))).lower()
         if name:
             yield name
         at = end + 1

@@ -15,9 +15,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from shardforge.chunks import Pile
-from shardforge.endings import followed_by, undone_by
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.cleanup import followed_by, undone_by
+from shardforge.scheduler.yielding import paced
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
@@ -59,7 +60,6 @@ from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.shared_plans import prepare_shared
 from shardforge.sql.session.statements import prepare_statement
 from shardforge.sql.session.table_use import locked
-from shardforge.turns import paced
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 

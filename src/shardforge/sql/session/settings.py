@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import Setting
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
@@ -325,7 +325,7 @@ class Settings:
 
 def _lowered(name: str) -> str:
     """The name of an application's own parameter may have any length."""
-    return name.lower() if len(name) <= copies.STRETCH else copies.changed(name, str.lower)
+    return name.lower() if len(name) <= sliced.STRETCH else sliced.changed(name, str.lower)
 
 
 def _check_follower(name: str, value: str) -> None:

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import QueryError
 from shardforge.ids import ShardId
 from shardforge.keys import meta_key, prefix_end
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, Part, amount_of
-from shardforge.turns import breathe
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import Burial, bury_tree
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
@@ -25,7 +26,6 @@ from shardforge.sql.session import rules
 from shardforge.sql.session.prepared import Prepared
 from shardforge.sql.session.settings import Settings
 from shardforge.sql.session.table_use import tables_used
-from shardforge.turns import Burial, bury_tree
 
 PLANNABLE = {
     "SelectStmt": "select",

@@ -10,9 +10,9 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import paced
 from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
-from shardforge.turns import paced
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance

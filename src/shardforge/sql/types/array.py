@@ -15,10 +15,11 @@ from itertools import chain
 from math import prod
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import CHUNK, Pile, frozen
-from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import CHUNK, Pile, frozen
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.types.base import (
     Codec,
     Coercion,
@@ -32,7 +33,6 @@ from shardforge.sql.types.base import (
     cut_short,
 )
 from shardforge.sql.types.values import Array
-from shardforge.turns import breathe, each, parts
 
 MAX_DIMENSIONS = 6
 MAX_ELEMENTS = 134_217_727
@@ -75,7 +75,7 @@ def check_size(dims: Sequence[int]) -> None:
 
 
 def _after_blanks(text: str, at: int) -> int:
-    return copies.run_end(_BLANKS, text, at)
+    return sliced.run_end(_BLANKS, text, at)
 
 
 class _Reader:
@@ -202,7 +202,7 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
     while text.startswith("[", at):
         if len(bounds) >= MAX_DIMENSIONS:
             raise too_many_dimensions(len(bounds) + 1)
-        match = _DIMENSION.match(text, at, at + copies.SMALL)
+        match = _DIMENSION.match(text, at, at + sliced.SMALL)
         assert match is not None, "it begins with a bracket"
         first, second = match.groups()
         if not first:
@@ -273,8 +273,8 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
 def quote_element(text: str, delimiter: str = ",") -> str:
     """An element's text, quoted when it could be misread."""
     if len(text) > STRETCH:
-        must_quote = any(map(_MUST_QUOTE[delimiter].search, copies.slices(text, STRETCH)))
-        return copies.quoted(text, in_quotes) if must_quote else text
+        must_quote = any(map(_MUST_QUOTE[delimiter].search, sliced.slices(text, STRETCH)))
+        return sliced.quoted(text, in_quotes) if must_quote else text
     if not text or _MUST_QUOTE[delimiter].search(text) or (len(text) == 4 and text.upper() == "NULL"):
         return in_quotes(text)
     return text
@@ -297,9 +297,9 @@ def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
     if not value.elements:  # an empty oidvector has a dimension
         return "{}"
     texts = frozen("NULL" if item is None else quote_element(element(item), delimiter) for item in each(value.elements))
-    body: str = nested(texts, value.dims, lambda items: copies.enclosed("{", items, delimiter, "}"))
+    body: str = nested(texts, value.dims, lambda items: sliced.enclosed("{", items, delimiter, "}"))
     if any(bound != 1 for bound in value.lower):
-        return copies.enclosed(dimensions_text(value) + "=", [body], "", "")
+        return sliced.enclosed(dimensions_text(value) + "=", [body], "", "")
     return body
 
 
@@ -323,7 +323,7 @@ def _received(data: bytes, at: int, count: int, receive_element: Receive) -> Ite
             continue
         if at + length > len(data):
             raise cut_short()
-        yield receive_element(copies.part(data, at, at + length))
+        yield receive_element(sliced.part(data, at, at + length))
         at += length
     if at != len(data):
         raise bad_binary()
@@ -355,13 +355,13 @@ def _send(array_type: SqlType, send_element: Send) -> Callable[[Array], bytes]:
     def send(value: Array) -> bytes:
         pieces = [struct.pack(">iiI", len(value.dims), None in value.elements, array_type.element)]
         pieces += [struct.pack(">ii", *shape) for shape in zip(value.dims, value.lower, strict=True)]
-        for some in copies.slices(value.elements, CHUNK):
+        for some in sliced.slices(value.elements, CHUNK):
             sent: list[bytes] = []
             for item in each(some):
                 data = b"" if item is None else send_element(item)
                 sent += struct.pack(">i", -1 if item is None else len(data)), data
-            pieces.append(copies.joined(sent))
-        return copies.joined(pieces)
+            pieces.append(sliced.joined(sent))
+        return sliced.joined(pieces)
 
     return send
 

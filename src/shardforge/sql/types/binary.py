@@ -6,11 +6,11 @@ import re
 from collections.abc import Mapping
 from itertools import chain
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, invalid_input, plain, unpacker
-from shardforge.turns import breathe
 
 _WORD = re.compile(r"[^ \t\n\r]{1,8192}|[ \t\n\r]{1,8192}")
 """Digits or blanks; a long run of digits is cut after an even number of them."""
@@ -24,13 +24,13 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
     """Pairs of hexadecimal digits from `begin` on, blanks between pairs allowed; 22023 otherwise."""
     found: list[bytes] = []
     try:
-        for start in range(begin, len(text), 2 * copies.PIECE):
-            found.append(bytes.fromhex(text[start : start + 2 * copies.PIECE]))
+        for start in range(begin, len(text), 2 * sliced.PIECE):
+            found.append(bytes.fromhex(text[start : start + 2 * sliced.PIECE]))
             breathe()
     except ValueError:
         found = []
     if 2 * sum(map(len, found)) == len(text) - begin:  # it skips more kinds of blanks than there may be
-        return found[0] if len(found) == 1 else copies.joined(found)
+        return found[0] if len(found) == 1 else sliced.joined(found)
     out = bytearray()
     for matched in _WORD.finditer(text, begin):
         word = matched[0].strip(" \t\n\r")
@@ -55,11 +55,11 @@ def decode_escaped(text: str) -> bytes:
             return bytes([int(match[2], 8)])
         raise QueryError("invalid input syntax for type bytea", "22P02")
 
-    data = copies.encoded(text)
+    data = sliced.encoded(text)
     found: list[bytes] = []
     start = 0
-    while len(data) - start > copies.SMALL:
-        piece = data[start : start + copies.SMALL]
+    while len(data) - start > sliced.SMALL:
+        piece = data[start : start + sliced.SMALL]
         cut_off = piece.find(b"\\", -3)
         if cut_off >= 0:  # the piece ends before the escape to which this backslash belongs
             run = cut_off - len(piece[:cut_off].rstrip(b"\\"))
@@ -68,31 +68,31 @@ def decode_escaped(text: str) -> bytes:
         start += len(piece)
         breathe()
     last = _ESCAPE.sub(replace, data[start:])
-    return copies.joined([*found, last]) if found else last
+    return sliced.joined([*found, last]) if found else last
 
 
 def encode_escaped(value: bytes, escapes: Mapping[int, str] = _ESCAPES) -> str:
     """The escape form: printable ASCII as itself, unless `escapes` says otherwise."""
-    return copies.grown(piece.decode("latin-1").translate(escapes) for piece in copies.slices(value, copies.STRETCH))
+    return sliced.grown(piece.decode("latin-1").translate(escapes) for piece in sliced.slices(value, sliced.STRETCH))
 
 
 def encode_hex(value: bytes, prefix: str = "") -> str:
     """Two hexadecimal digits for each byte."""
-    if len(value) <= copies.SMALL:
+    if len(value) <= sliced.SMALL:
         return prefix + value.hex()
-    return copies.grown(chain([prefix], map(bytes.hex, copies.slices(value, copies.SMALL))))
+    return sliced.grown(chain([prefix], map(bytes.hex, sliced.slices(value, sliced.SMALL))))
 
 
 def parse_bytea(text: str) -> bytes:
     """byteain."""
     if text.startswith("\\x"):
         return decode_hex(text, 2)
-    return decode_escaped(text) if "\\" in text else copies.encoded(text)
+    return decode_escaped(text) if "\\" in text else sliced.encoded(text)
 
 
 def format_hex(value: bytes) -> str:
     """byteaout with bytea_output = hex."""
-    return "\\x" + value.hex() if len(value) <= copies.SMALL else encode_hex(value, "\\x")
+    return "\\x" + value.hex() if len(value) <= sliced.SMALL else encode_hex(value, "\\x")
 
 
 def _bytea_writer(settings: TypeSettings) -> Output:

@@ -9,9 +9,9 @@ import re
 import struct
 from collections.abc import Callable
 
-from shardforge import copies
-from shardforge.copies import SMALL
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, plain
 from shardforge.sql.types.strings import same
@@ -24,8 +24,8 @@ _NOT_HEXADECIMAL = re.compile("[^0-9a-fA-F]")
 def parse_bits(text: str) -> str:
     """bit_in and varbit_in: digits, or hexadecimal ones after an X."""
     if text[:1] in ("x", "X"):
-        return copies.changed(copies.cut(text, 1, len(text)), _from_hexadecimal)
-    return copies.changed(copies.cut(text, 1, len(text)) if text[:1] in ("b", "B") else text, _from_binary)
+        return sliced.changed(sliced.cut(text, 1, len(text)), _from_hexadecimal)
+    return sliced.changed(sliced.cut(text, 1, len(text)) if text[:1] in ("b", "B") else text, _from_binary)
 
 
 def _from_hexadecimal(digits: str) -> str:
@@ -43,7 +43,7 @@ def _from_binary(digits: str) -> str:
 def bits_to_bytes(value: str) -> bytes:
     """Eight bits a byte, the last one filled with zeros."""
     if len(value) > SMALL:
-        return copies.joined(list(map(bits_to_bytes, copies.slices(value, SMALL))))
+        return sliced.joined(list(map(bits_to_bytes, sliced.slices(value, SMALL))))
     size = (len(value) + 7) // 8
     return int(value.ljust(8 * size, "0") or "0", 2).to_bytes(size, "big")
 
@@ -59,8 +59,8 @@ def _receive(data: bytes) -> str:
         raise cut_short()
     if len(data) > 4 + size:
         raise bad_binary()
-    pieces = copies.slices(copies.part(data, 4, len(data)), copies.STRETCH)
-    return copies.cut(copies.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces), 0, length)
+    pieces = sliced.slices(sliced.part(data, 4, len(data)), sliced.STRETCH)
+    return sliced.cut(sliced.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces), 0, length)
 
 
 def _send(value: str) -> bytes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 
@@ -23,7 +23,7 @@ _WORDS = {
 
 def parse_bool(text: str) -> bool:
     """boolin: any unique prefix of true, false, yes, no, on, off; or 1 or 0."""
-    value = _WORDS.get(copies.stripped(text, WHITESPACE)[:6].lower())  # no word has six letters
+    value = _WORDS.get(sliced.stripped(text, WHITESPACE)[:6].lower())  # no word has six letters
     if value is None:
         raise invalid_input("boolean", text)
     return value

@@ -11,15 +11,15 @@ import struct
 from functools import total_ordering
 from typing import Final, NoReturn, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import Pile
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, group_of
-from shardforge.turns import breathe
 
 Corner: TypeAlias = tuple[float, ...]
 Cube: TypeAlias = tuple[Corner, ...]
@@ -107,7 +107,7 @@ class _Reader:
 
     def numbers(self) -> list[str]:
         """At least one number."""
-        found: list[str] = Pile() if len(self.text) > copies.STRETCH else []
+        found: list[str] = Pile() if len(self.text) > sliced.STRETCH else []
         while True:
             if self.token in ("", *"()[],") or not (len(self.token) > 1 or self.token.isdigit()):
                 self.fail()
@@ -144,7 +144,7 @@ def parse_cube(text: str) -> Cube:
     if reader.token:
         reader.fail()
     if len(corners[0]) != len(corners[-1]):
-        shown = " and ".join(abridged(copies.enclosed("(", corner, ",", ")")) for corner in corners)
+        shown = " and ".join(abridged(sliced.enclosed("(", corner, ",", ")")) for corner in corners)
         raise _invalid(f"Different point dimensions in {shown}.")
     if len(corners[0]) > DIMENSIONS_MAX:
         raise _invalid(TOO_MANY)

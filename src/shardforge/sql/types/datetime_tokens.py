@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 
 from shardforge.errors import QueryError
-from shardforge.turns import breathe
+from shardforge.scheduler.yielding import breathe
 
 
 class Problem(enum.Enum):

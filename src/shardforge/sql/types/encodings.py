@@ -12,9 +12,9 @@ from functools import cache
 from itertools import chain
 from typing import TYPE_CHECKING, NoReturn
 
-from shardforge.copies import PIECE, changed, decoded, encoded, find, grown, joined, slices, translated
 from shardforge.errors import QueryError, unsupported
-from shardforge.turns import breathe
+from shardforge.scheduler.sliced import PIECE, changed, decoded, encoded, find, grown, joined, slices, translated
+from shardforge.scheduler.yielding import breathe
 
 if TYPE_CHECKING:
     from shardforge.sql.types.base import TypeSettings

@@ -22,9 +22,10 @@ from collections.abc import Callable, Sequence
 from itertools import starmap
 from typing import Any, Final, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import CHUNK, frozen
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import CHUNK, frozen
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import (
     Codec,
@@ -40,7 +41,6 @@ from shardforge.sql.types.float_arithmetic import divide, multiply, subtract
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, group_of
-from shardforge.turns import each, parts
 
 Point: TypeAlias = tuple[float, float]
 Points: TypeAlias = Sequence[Point]
@@ -128,7 +128,7 @@ class _Reader:
     def blanks(self) -> None:
         """Go on behind blanks."""
         if self.text.startswith(_BLANK, self.at):
-            self.at = copies.run_end(_BLANKS, self.text, self.at)
+            self.at = sliced.run_end(_BLANKS, self.text, self.at)
 
     def next_is(self, mark: str) -> bool:
         """Whether it goes on with a mark."""
@@ -142,11 +142,11 @@ class _Reader:
 
     def is_nested(self) -> bool:
         """Whether it goes on with two opening parentheses."""
-        return self.next_is("(") and self.text.startswith("(", copies.run_end(_BLANKS, self.text, self.at + 1))
+        return self.next_is("(") and self.text.startswith("(", sliced.run_end(_BLANKS, self.text, self.at + 1))
 
     def is_last_opening(self) -> bool:
         """Whether it goes on with an opening parenthesis, and no other one follows."""
-        return self.next_is("(") and copies.find(self.text, "(", self.at + 1) < 0
+        return self.next_is("(") and sliced.find(self.text, "(", self.at + 1) < 0
 
     def close(self, other: str) -> None:
         """Go on behind a closing parenthesis, or behind another mark that may stand for it, and the blanks there."""
@@ -209,7 +209,7 @@ class _Reader:
 
     def count(self) -> int:
         """How many points there are, by their commas."""
-        commas = copies.count(self.text, ",")
+        commas = sliced.count(self.text, ",")
         if commas % 2 == 0:
             raise self.failure()
         return (commas + 1) // 2
@@ -328,7 +328,7 @@ def _pair_text(point: Point, number: Output) -> str:
 
 def _points_text(points: Points, number: Output, first: str = "", last: str = "") -> str:
     texts = [",".join([_pair_text(point, number) for point in part]) for part in parts(points)]
-    return copies.enclosed(first, texts, ",", last)
+    return sliced.enclosed(first, texts, ",", last)
 
 
 def _path_text(path: Path, number: Output) -> str:
@@ -378,8 +378,8 @@ def _receive_points(data: bytes | memoryview, type_name: str) -> Points:
 
 
 def _send_points(points: Points, head: bytes = b"") -> bytes:
-    pieces = [b"".join(starmap(_PAIR.pack, some)) for some in copies.slices(points, CHUNK)]
-    return copies.joined([head, _HEAD.pack(len(points)), *pieces])
+    pieces = [b"".join(starmap(_PAIR.pack, some)) for some in sliced.slices(points, CHUNK)]
+    return sliced.joined([head, _HEAD.pack(len(points)), *pieces])
 
 
 def _receive_path(data: bytes) -> Path:

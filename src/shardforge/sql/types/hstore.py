@@ -12,10 +12,11 @@ from itertools import chain
 from operator import itemgetter
 from typing import Final, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import CHUNK, frozen
 from shardforge.errors import QueryError
 from shardforge.json_texts import pairs_text
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import CHUNK, frozen
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.types import oids
 from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
@@ -23,7 +24,6 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json import ordered_object
 from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.tokens import TokenPattern, group_of
-from shardforge.turns import breathe, each
 
 Hstore: TypeAlias = Sequence[tuple[str, str | None]]
 """The pairs are `frozen`, in the order of the keys of jsonb."""
@@ -50,7 +50,7 @@ def _broken(text: str, at: int) -> QueryError:
 
 
 def _behind_space(text: str, at: int) -> int:
-    return copies.run_end(_SPACE, text, at)
+    return sliced.run_end(_SPACE, text, at)
 
 
 def _part(found: re.Match[str]) -> str:
@@ -83,13 +83,13 @@ def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
 
 
 def _quoted(text: str) -> str:
-    return in_quotes(text) if len(text) <= copies.STRETCH else copies.quoted(text, in_quotes)
+    return in_quotes(text) if len(text) <= sliced.STRETCH else sliced.quoted(text, in_quotes)
 
 
 def format_hstore(value: Hstore) -> str:
     """Names and texts always in quotes."""
     pairs = frozen(f"{_quoted(key)}=>{'NULL' if item is None else _quoted(item)}" for key, item in each(value))
-    return copies.enclosed("", pairs, ", ", "")
+    return sliced.enclosed("", pairs, ", ", "")
 
 
 def _receiver(settings: TypeSettings) -> Receive:
@@ -106,7 +106,7 @@ def _receiver(settings: TypeSettings) -> Receive:
             at += 4 + max(length, 0)
             if len(data) < at:
                 raise cut_short()
-            return None if length < 0 else copies.part(data, at - length, at)
+            return None if length < 0 else sliced.part(data, at - length, at)
 
         if len(data) < 4:
             raise cut_short()
@@ -128,13 +128,13 @@ def _sender(settings: TypeSettings) -> Send:
 
     def send(value: Hstore) -> bytes:
         pieces = [_NUMBER.pack(len(value))]
-        for some in copies.slices(value, CHUNK):
+        for some in sliced.slices(value, CHUNK):
             parts: list[bytes] = []
             for text in chain.from_iterable(some):
                 data = b"" if text is None else write(text)
                 parts += (_NUMBER.pack(-1 if text is None else len(data)), data)
-            pieces.append(copies.joined(parts))
-        return copies.joined(pieces)
+            pieces.append(sliced.joined(parts))
+        return sliced.joined(pieces)
 
     return send
 

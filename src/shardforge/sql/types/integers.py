@@ -14,9 +14,9 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import frozen
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
 from shardforge.sql import pgdata
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import (
@@ -111,7 +111,7 @@ def _integer_codec(oid: int, parse: Callable[[str], int], layout: str) -> Codec:
 
 def is_digits(text: str) -> bool:
     """Whether a text has ASCII digits and nothing else."""
-    return bool(text) and copies.run_end(_DIGITS, text, 0) == len(text)
+    return bool(text) and sliced.run_end(_DIGITS, text, 0) == len(text)
 
 
 def written_oid(text: str) -> int | None:
@@ -217,7 +217,7 @@ def _reg_codec(oid: int, name: str) -> Codec:
         named = hasattr(getattr(session, "catalog", None), f"{name}_in")
 
         def parse(text: str) -> int:
-            stripped = copies.stripped(text, WHITESPACE)
+            stripped = sliced.stripped(text, WHITESPACE)
             if stripped == "-":
                 return 0
             if is_digits(stripped):
@@ -253,7 +253,7 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
         return Array(values, (len(values),), (0,))
 
     def write(value: Any) -> str:
-        return copies.enclosed("", frozen(map(str, value)), " ", "")
+        return sliced.enclosed("", frozen(map(str, value)), " ", "")
 
     def receive(data: bytes) -> Array:
         if len(data) < 20:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.datetime_calendar import (
     DAYS_PER_MONTH,
     MONTHS_PER_YEAR,
@@ -33,7 +34,6 @@ from shardforge.sql.types.datetime_tokens import (
     tokenize,
 )
 from shardforge.sql.types.values import Interval
-from shardforge.turns import breathe
 
 INT32 = range(-(2**31), 2**31)
 INT64 = range(-(2**63), 2**63)

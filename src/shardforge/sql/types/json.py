@@ -17,11 +17,12 @@ from json.encoder import encode_basestring
 from operator import itemgetter
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import frozen, in_order
-from shardforge.copies import STRETCH
 from shardforge.errors import QueryError
 from shardforge.json_texts import json_string
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen, in_order
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -32,7 +33,6 @@ from shardforge.sql.types.jsonpath import format_path, parse_path
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.long_trees import MANY, LongList, json_key_order, like, object_of
 from shardforge.sql.types.values import Jsonb, JsonTree, members_of
-from shardforge.turns import ROWS, breathe, each
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
@@ -113,7 +113,7 @@ def tree_of(node: Node, text: str) -> JsonTree:
             raise unsupported_escape()
         return node.text
     if node.kind == "number":
-        return json_number(shortened(copies.cut(text, node.start, node.end)))
+        return json_number(shortened(sliced.cut(text, node.start, node.end)))
     if node.kind == "boolean":
         return text[node.start] == "t"
     if node.kind == "array":
@@ -157,10 +157,10 @@ def format_tree(tree: JsonTree) -> str:
     breathe()
     if isinstance(tree, dict):
         if len(tree) <= ROWS:
-            return copies.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")
-        return copies.enclosed("{", frozen(f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)), ", ", "}")
+            return sliced.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")
+        return sliced.enclosed("{", frozen(f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)), ", ", "}")
     items = list(map(format_tree, tree)) if len(tree) <= ROWS else frozen(map(format_tree, each(tree)))
-    return copies.enclosed("[", items, ", ", "]")
+    return sliced.enclosed("[", items, ", ", "]")
 
 
 def format_jsonb(value: Jsonb) -> str:
@@ -182,7 +182,7 @@ def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[Typ
         def receive(data: bytes) -> Any:
             if data[:1] != b"\x01":
                 raise bad_binary(f"unsupported {name} version number {data[0] if data else 0}")
-            return parse(read(copies.part(data, 1, len(data))))
+            return parse(read(sliced.part(data, 1, len(data))))
 
         return receive
 
@@ -192,7 +192,7 @@ def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[Typ
 def _versioned_sender(write: Callable[[Any], str]) -> Callable[[TypeSettings], Send]:
     def sender(settings: TypeSettings) -> Send:
         bytes_of = text_sender(settings)
-        return lambda value: copies.joined((b"\x01", bytes_of(write(value))))
+        return lambda value: sliced.joined((b"\x01", bytes_of(write(value))))
 
     return sender
 
@@ -201,7 +201,7 @@ _remembered_path: Callable[[str], Any] = lru_cache(maxsize=512)(parse_path)
 
 
 def _cached_path(text: str) -> Any:
-    return _remembered_path(text) if len(text) <= copies.SMALL else parse_path(text)
+    return _remembered_path(text) if len(text) <= sliced.SMALL else parse_path(text)
 
 
 CODECS: tuple[Codec, ...] = (

@@ -9,10 +9,10 @@ import json
 import re
 from typing import Final
 
-from shardforge import copies
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.json_text import Node, members_in, scan, too_deep
 from shardforge.sql.types.json_windows import SPACE, Reader, reader
-from shardforge.turns import breathe
 
 _SCALAR: Final = re.compile(r"[^\s,\]}]*+")
 _KINDS: Final = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
@@ -29,7 +29,7 @@ _SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_
 
 def has_odd_escape(text: str) -> bool:
     """Whether the text has an escape that strings may not be able to hold."""
-    return any(copies.find(text, escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
+    return any(sliced.find(text, escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
 
 
 def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
@@ -40,7 +40,7 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
     if not start and has_odd_escape(text):
         return scan(text, strict=strict)
     at = _space(text, start)
-    skip = reader(_SKIPPING if len(text) <= copies.PIECE else _SKIPPING_MUCH, text)
+    skip = reader(_SKIPPING if len(text) <= sliced.PIECE else _SKIPPING_MUCH, text)
     try:
         if text[at] == "{":
             return _object(text, at, skip)
@@ -53,7 +53,7 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
 
 def _space(text: str, at: int) -> int:
     """Behind the white space at a place."""
-    return copies.run_end(SPACE, text, at)
+    return sliced.run_end(SPACE, text, at)
 
 
 def _value(text: str, at: int, skip: Reader) -> Node:
@@ -63,7 +63,7 @@ def _value(text: str, at: int, skip: Reader) -> Node:
         return Node("string", at, end, text=value)
     if first in "{[":
         return Node(_KINDS[first], at, skip(at)[1])
-    return Node(_KINDS.get(first, "number"), at, copies.run_end(_SCALAR, text, at))
+    return Node(_KINDS.get(first, "number"), at, sliced.run_end(_SCALAR, text, at))
 
 
 def _object(text: str, start: int, skip: Reader) -> Node:

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardforge import copies
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.json_windows import AT_ONCE
 from shardforge.sql.types.long_trees import LongList
-from shardforge.turns import breathe
 
 
 def invalid(detail: str) -> QueryError:
@@ -86,7 +86,7 @@ class _Scanner:
     def advance(self) -> None:
         """Reads the next token into kind, value, start and end; kind "" is the end of the text."""
         text = self.text
-        self.start = at = copies.run_end(_SPACE, text, self.end)
+        self.start = at = sliced.run_end(_SPACE, text, self.end)
         if at >= len(text):
             self.kind, self.end = "", at
             return
@@ -104,38 +104,38 @@ class _Scanner:
     def number(self, at: int) -> None:
         text = self.text
         start = at + text.startswith("-", at)
-        end = start + 1 if text.startswith("0", start) else copies.run_end(_DIGITS, text, start)
+        end = start + 1 if text.startswith("0", start) else sliced.run_end(_DIGITS, text, start)
         if end > start and text.startswith(".", end):
             start = end + 1
-            end = copies.run_end(_DIGITS, text, start)
+            end = sliced.run_end(_DIGITS, text, start)
         if end > start and text.startswith(("e", "E"), end):
             start = end + 1 + text.startswith(("+", "-"), end + 1)
-            end = copies.run_end(_DIGITS, text, start)
-        behind = copies.run_end(_WORD, text, end)
+            end = sliced.run_end(_DIGITS, text, start)
+        behind = sliced.run_end(_WORD, text, end)
         if end == start or behind > end:
             raise self.bad_token(behind)
         self.kind, self.end = "number", end
 
     def word(self, at: int) -> None:
-        end = max(copies.run_end(_WORD, self.text, at), at + 1)
-        kind = _SCALARS.get(abridged(copies.cut(self.text, at, end)))
+        end = max(sliced.run_end(_WORD, self.text, at), at + 1)
+        kind = _SCALARS.get(abridged(sliced.cut(self.text, at, end)))
         if kind is None:
             raise self.bad_token(end)
         self.kind, self.end = kind, end
 
     def bad_token(self, end: int) -> QueryError:
-        return invalid(f'Token "{abridged(copies.cut(self.text, self.start, end))}" is invalid.')
+        return invalid(f'Token "{abridged(sliced.cut(self.text, self.start, end))}" is invalid.')
 
     def string(self, at: int) -> str:
         text = self.text
         found = high = ""
         while True:
-            end = copies.run_end(_PLAIN, text, at)
+            end = sliced.run_end(_PLAIN, text, at)
             if end > at:
                 self.check_pair(high)
                 high = ""
-                for start in range(at, end, copies.PIECE):
-                    found += text[start : min(start + copies.PIECE, end)]
+                for start in range(at, end, sliced.PIECE):
+                    found += text[start : min(start + sliced.PIECE, end)]
                     breathe()
             at = end
             char = text[at : at + 1]
@@ -190,7 +190,7 @@ class _Scanner:
     def unexpected(self, expected: str) -> QueryError:
         if not self.kind:
             return invalid("The input string ended unexpectedly.")
-        found = abridged(copies.cut(self.text, self.start, self.end))
+        found = abridged(sliced.cut(self.text, self.start, self.end))
         return invalid(f'Expected {expected}, but found "{found}".')
 
     # Values -----------------------------------------------------------------------------------

@@ -12,10 +12,10 @@ from functools import partial
 from json import JSONDecoder
 from typing import Any, Final
 
-from shardforge import copies
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.long_trees import LongList
-from shardforge.turns import breathe
 
 AT_ONCE: Final = 1 << 15
 """A text up to this length needs no windows."""
@@ -47,8 +47,8 @@ def decoded(decoder: JSONDecoder, text: str) -> Any:
     """`decoder.decode(text)`."""
     if len(text) <= AT_ONCE:
         return decoder.decode(text)
-    value, end = _Windows(decoder, text).value(copies.run_end(SPACE, text, 0))
-    if copies.run_end(SPACE, text, end) < len(text):
+    value, end = _Windows(decoder, text).value(sliced.run_end(SPACE, text, 0))
+    if sliced.run_end(SPACE, text, end) < len(text):
         raise ValueError("the text goes on behind its value")
     return value
 
@@ -77,18 +77,18 @@ class _Windows:
             return self._string(at + 1) if first == '"' else self._number(at)
         members: list[Any] = LongList()
         singly_until = 0
-        at = copies.run_end(SPACE, text, at + 1)
+        at = sliced.run_end(SPACE, text, at + 1)
         while members or not text.startswith(last, at):
             breathe()
             name = None
             if last == "}":
                 self._behind('"', at)
                 name, at = self.value(at)
-                at = self._behind(":", copies.run_end(SPACE, text, at))
+                at = self._behind(":", sliced.run_end(SPACE, text, at))
             member, at = self.value(at)
             members.append(member if name is None else (name, member))
             ending = text[at - 1] + "," if text[at - 1] in '"]}' else ","
-            at = copies.run_end(SPACE, text, at)
+            at = sliced.run_end(SPACE, text, at)
             if text.startswith(last, at):
                 break
             at = self._behind(",", at)
@@ -135,7 +135,7 @@ class _Windows:
         """The place behind a mark that must stand there, and its white space."""
         if not self._text.startswith(mark, at):
             raise ValueError(f"{mark} is missing")
-        return copies.run_end(SPACE, self._text, at + 1)
+        return sliced.run_end(SPACE, self._text, at + 1)
 
     def _whole(self, at: int) -> tuple[Any, int] | None:
         """The value, if it is right and fits a window."""
@@ -163,12 +163,12 @@ class _Windows:
             pieces.append(self._decoder.decode(f'"{run[0]}"'))
             at = run.end()
             breathe()
-        return copies.text_of(pieces), at + 1
+        return sliced.text_of(pieces), at + 1
 
     def _number(self, at: int) -> tuple[Any, int]:
-        end = copies.run_end(_IN_NUMBER, self._text, at)
-        number = copies.cut(self._text, at, end)
-        point = copies.find(number, ".")
+        end = sliced.run_end(_IN_NUMBER, self._text, at)
+        number = sliced.cut(self._text, at, end)
+        point = sliced.find(number, ".")
         if _NUMBER_BEGINS.match(number) is None or (point > 0 and not number[point + 1 : point + 2].isdigit()):
             raise ValueError("SQL may take this for a number, JSON does not")
         return self._decoder.decode(shortened(number)), end

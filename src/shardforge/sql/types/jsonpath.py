@@ -12,15 +12,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 
-from shardforge import copies
-from shardforge.chunks import Pile, frozen, in_a_row
 from shardforge.errors import QueryError, abridged
 from shardforge.json_texts import json_string as quote
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen, in_a_row
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types.long_numbers import DIGITS_MAX
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.regex_parser import parse_regex
 from shardforge.sql.types.tokens import TokenPattern
-from shardforge.turns import breathe
 
 LAST_LEVEL = -1
 """The upper level of `.**` that means all the way down."""
@@ -115,7 +115,7 @@ def _unescape(text: str) -> str:
         return chr(int(code, 16))
 
     plain = _ESCAPE.sub(one, text)
-    if plain.isascii() or not any(map(_SURROGATE.search, copies.slices(plain, copies.SMALL))):
+    if plain.isascii() or not any(map(_SURROGATE.search, sliced.slices(plain, sliced.SMALL))):
         return plain
     try:
         return plain.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
@@ -145,16 +145,16 @@ def _tokens(text: str) -> list[Token]:
         if match is None:
             raise _error(text[at])
         at = match.end()
-        kind, written = str(match.lastgroup), copies.cut(text, match.start(), at)
+        kind, written = str(match.lastgroup), sliced.cut(text, match.start(), at)
         if kind == "space":
             continue
         if kind == "number" and re.match(r"[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\\"]", text[at : at + 1]):
-            raise _error(abridged(copies.cut(text, match.start(), at + 1)), "trailing junk after numeric literal")
+            raise _error(abridged(sliced.cut(text, match.start(), at + 1)), "trailing junk after numeric literal")
         value = written
         if kind in ("string", "variable"):
             start = int(kind == "variable")
             quotes = written.startswith('"', start)
-            value = _unescape(copies.cut(written, start + quotes, len(written) - quotes))
+            value = _unescape(sliced.cut(written, start + quotes, len(written) - quotes))
         elif kind == "name":
             value = _unescape(written)
             if len(value) <= _KEYWORD_MAX and value.lower() in _KEYWORDS and "\\" not in written:
@@ -470,7 +470,7 @@ def _number(text: str) -> Decimal:
 
 def parse_path(text: str) -> JsonPath:
     """Reads a path; 42601 where its grammar fails."""
-    if all(map(str.isspace, copies.slices(text, copies.SMALL))):
+    if all(map(str.isspace, sliced.slices(text, sliced.SMALL))):
         raise QueryError(f'invalid input syntax for type jsonpath: "{abridged(text)}"', "22P02")
     try:
         return _Parser(text).path()
@@ -497,7 +497,7 @@ def _format(node: PathNode, *, brackets: bool) -> str:
         base = _format(parts[0], brackets=True)
         if parts[0].kind == "number":
             base = f"({base})"
-        return copies.enclosed(base, frozen(map(_format_step, parts[1:])), "", "")
+        return sliced.enclosed(base, frozen(map(_format_step, parts[1:])), "", "")
     if kind in ("plus", "minus"):
         inner = _operand(parts[0], kind)
         text = ("+" if kind == "plus" else "-") + inner
@@ -535,7 +535,7 @@ def _format_step(step: PathNode) -> str:
         return f".{name}({quote(template) if template is not None else ''})"
     if step.kind == "[]":
         texts = frozen(" to ".join(_format(p, brackets=False) for p in r.parts) for r in step.parts)
-        return copies.enclosed("[", texts, ",", "]")
+        return sliced.enclosed("[", texts, ",", "]")
     if step.kind == ".**":
         assert isinstance(step.value, tuple), "two levels"
         low, high = step.value

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from shardforge import copies
+from shardforge.scheduler import sliced
 from shardforge.sql.types.boolean import WHITESPACE
 
 DIGITS_MAX: Final = 200_000
@@ -25,22 +25,22 @@ def shortened(text: str) -> str:
     """The same number, or one that is refused for the same reason; the beginning and end of what is no number."""
     if len(text) <= DIGITS_MAX:
         return text
-    text = copies.stripped(text, WHITESPACE)
+    text = sliced.stripped(text, WHITESPACE)
     if len(text) <= DIGITS_MAX:
         return text
-    start = copies.run_end(_SIGN, text, 0)
-    point = copies.run_end(_DIGITS, text, start)
-    end = copies.run_end(_DIGITS, text, point + 1) if text.startswith(".", point) else point
+    start = sliced.run_end(_SIGN, text, 0)
+    point = sliced.run_end(_DIGITS, text, start)
+    end = sliced.run_end(_DIGITS, text, point + 1) if text.startswith(".", point) else point
     exponent = _exponent(text, end)
     if exponent is None or end - start == (end > point):
         return f"{text[:100]}...{text[-100:]}"
-    first = min(copies.run_end(_ZEROS, text, start), end)
+    first = min(sliced.run_end(_ZEROS, text, start), end)
     cut = min(first + DIGITS_MAX, end)
     digits = text[first:cut].replace(".", "") or "0"
     if point == len(text):
         return text[:start] + digits  # out of the range of numeric and of the floats too, if it was cut
     exponent += point - cut + (cut > point)
-    if copies.run_end(_ZEROS, text, cut) < end:
+    if sliced.run_end(_ZEROS, text, cut) < end:
         digits, exponent = digits + "1", exponent - 1  # for a float that would lie halfway between two
     return f"{text[:start]}{digits}e{exponent}"
 
@@ -49,8 +49,8 @@ def _exponent(text: str, at: int) -> int | None:
     """The exponent that stands from a place to the end, 0 for nothing; None for anything else."""
     if at == len(text):
         return 0
-    start = copies.run_end(_SIGN, text, at + 1)
-    if text[at] not in "eE" or start == len(text) or copies.run_end(_DIGITS, text, start) < len(text):
+    start = sliced.run_end(_SIGN, text, at + 1)
+    if text[at] not in "eE" or start == len(text) or sliced.run_end(_DIGITS, text, start) < len(text):
         return None
-    first = copies.run_end(_ZEROS, text, start)
+    first = sliced.run_end(_ZEROS, text, start)
     return int(text[at + 1 : start] + (text[first : first + _EXPONENT_DIGITS + 1] or "0"))

@@ -17,8 +17,8 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, TypeVar
 
-from shardforge import copies
-from shardforge.turns import ROWS, breathe, bury_tree, hide
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import ROWS, breathe, bury_tree, hide
 
 T = TypeVar("T")
 
@@ -28,7 +28,7 @@ MANY: Final = 1024
 
 def json_key_order(key: str) -> tuple[int, str]:
     """The order of object keys in jsonb: by length in bytes, then bytewise, which is the order of their characters."""
-    return len(key) if key.isascii() else len(copies.encoded(key)), key
+    return len(key) if key.isascii() else len(sliced.encoded(key)), key
 
 
 class LongList(list[T]):
@@ -51,10 +51,10 @@ class LongList(list[T]):
         return LongList, (), None, iter(self)
 
     def __iter__(self) -> Iterator[T]:
-        return chain.from_iterable(copies.slices(self, ROWS))
+        return chain.from_iterable(sliced.slices(self, ROWS))
 
     def __contains__(self, item: object) -> bool:
-        return any(item in some for some in copies.slices(self, ROWS))
+        return any(item in some for some in sliced.slices(self, ROWS))
 
 
 class LongObject(dict[str, Any]):

@@ -12,15 +12,15 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge import copies
 from shardforge.errors import QueryError
 from shardforge.letters import without_newer
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import check_short
-from shardforge.turns import breathe
 
 LABELS_MAX: Final = 65535
 _PATH: Final = re.compile(r"[\w.]*+")
@@ -34,8 +34,8 @@ _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
 
 def parse_path(text: str) -> str:
     """`Top.Science`; the empty path has no labels. Raises: 42601."""
-    at = 0 if text.startswith(".") else copies.run_end(_PATH, without_newer(text), 0)
-    if 0 <= (empty_label := copies.find(text, "..")) < at:
+    at = 0 if text.startswith(".") else sliced.run_end(_PATH, without_newer(text), 0)
+    if 0 <= (empty_label := sliced.find(text, "..")) < at:
         at = empty_label
     elif text.endswith(".", 0, at):
         at -= 1
@@ -45,7 +45,7 @@ def parse_path(text: str) -> str:
         if at == len(text):
             raise QueryError("ltree syntax error", "42601", detail="Unexpected end of input.")
         raise QueryError(f"ltree syntax error at character {at + 1}", "42601")
-    if len(text) >= LABELS_MAX and (labels := copies.count(text, ".") + 1) > LABELS_MAX:
+    if len(text) >= LABELS_MAX and (labels := sliced.count(text, ".") + 1) > LABELS_MAX:
         raise QueryError(f"number of ltree labels ({labels}) exceeds the maximum allowed (65535)", "54000")
     return text
 

@@ -12,8 +12,8 @@ from ipaddress import AddressValueError, IPv6Address
 from itertools import groupby
 from typing import NamedTuple
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
 from shardforge.sql.types.tokens import check_short
@@ -61,7 +61,7 @@ _LENGTH = re.compile(r"\d{1,3}", re.ASCII)
 
 
 def _parse(text: str, *, is_cidr: bool) -> Network | None:
-    if len(text) > copies.STRETCH:  # no address is so long, and each step would copy it
+    if len(text) > sliced.STRETCH:  # no address is so long, and each step would copy it
         return None
     address, slash, given = text.partition("/")
     length = None

@@ -13,8 +13,8 @@ from itertools import chain, groupby, pairwise, starmap
 from operator import gt
 from typing import Final
 
-from shardforge import copies
-from shardforge.chunks import frozen
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
 from shardforge.sql.types.strings import same
@@ -44,8 +44,8 @@ def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
             raise invalid_input("pg_snapshot", text)
         return int(digits)
 
-    listed = copies.cut(text, bounds.end(), len(text) - text.endswith(","))
-    running = frozen(map(number, copies.split(listed, ","))) if bounds.end() < len(text) else ()
+    listed = sliced.cut(text, bounds.end(), len(text) - text.endswith(","))
+    running = frozen(map(number, sliced.split(listed, ","))) if bounds.end() < len(text) else ()
     return int(bounds[1]), int(bounds[2]), running
 
 
@@ -53,7 +53,7 @@ def _snapshot(first: int, end: int, running: Sequence[int]) -> str | None:
     """The value; None for numbers that make no snapshot."""
     if not 0 < first <= end < 1 << 64 or (running and any(starmap(gt, pairwise(chain([first], running, [end - 1]))))):
         return None
-    return copies.enclosed(f"{first}:{end}:", frozen(str(number) for number, _ in groupby(running)), ",", "")
+    return sliced.enclosed(f"{first}:{end}:", frozen(str(number) for number, _ in groupby(running)), ",", "")
 
 
 def _parse_snapshot(text: str) -> str:
@@ -77,8 +77,8 @@ def _receive_snapshot(data: bytes) -> str:
 
 def _send_snapshot(text: str) -> bytes:
     first, end, running = snapshot_parts(text)
-    numbers = (struct.pack(f"!{len(some)}Q", *some) for some in copies.slices(running, copies.STRETCH))
-    return copies.joined([_HEAD.pack(len(running), first, end), *numbers])
+    numbers = (struct.pack(f"!{len(some)}Q", *some) for some in sliced.slices(running, sliced.STRETCH))
+    return sliced.joined([_HEAD.pack(len(running), first, end), *numbers])
 
 
 CODECS = (

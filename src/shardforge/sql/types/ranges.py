@@ -15,9 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import CHUNK, frozen, in_order
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import CHUNK, frozen, in_order
+from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime_calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
 from shardforge.sql.types.long_trees import MANY, LongList, list_of
@@ -25,7 +26,6 @@ from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Multirange, Range
 from shardforge.storedtypes import range_of, subtype_of
-from shardforge.turns import breathe, each
 
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF
@@ -181,7 +181,7 @@ def _malformed(text: str, detail: str, kind: str = "range") -> QueryError:
 
 
 def _behind_space(text: str, at: int) -> int:
-    return copies.run_end(_SPACES, text, at)
+    return sliced.run_end(_SPACES, text, at)
 
 
 def _unquoted(text: str) -> str:
@@ -198,7 +198,7 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
     assert match is not None, "it may be empty"
     if match.end() >= len(text) or text[match.end()] not in ",)]":
         raise _malformed(text, "Unexpected end of input.")
-    written = copies.cut(text, at, match.end())
+    written = sliced.cut(text, at, match.end())
     return (_unquoted(written) if written else None), match.end()
 
 
@@ -229,9 +229,9 @@ def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
 
 
 def _quoted(text: str) -> str:
-    if len(text) > copies.STRETCH:
-        plain = not any(map(_MUST_QUOTE.search, copies.slices(text, copies.STRETCH)))
-        return text if plain else copies.quoted(text, _in_quotes)
+    if len(text) > sliced.STRETCH:
+        plain = not any(map(_MUST_QUOTE.search, sliced.slices(text, sliced.STRETCH)))
+        return text if plain else sliced.quoted(text, _in_quotes)
     return text if text and _MUST_QUOTE.search(text) is None else _in_quotes(text)
 
 
@@ -275,7 +275,7 @@ def _parts(text: str) -> Iterator[str]:
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
             breathe()
-            yield copies.stripped(copies.cut(text, at, part.end()), _SPACE)
+            yield sliced.stripped(sliced.cut(text, at, part.end()), _SPACE)
             at = part.end()
             if text.startswith("}", at):
                 break
@@ -302,7 +302,7 @@ def _pieces(data: bytes, at: int, count: int) -> Sequence[bytes]:
         at += 4 + length
         if length < 0 or len(data) < at:
             raise cut_short()
-        found.append(copies.part(data, at - length, at))
+        found.append(sliced.part(data, at - length, at))
     if at != len(data):
         raise bad_binary()
     return found
@@ -326,7 +326,7 @@ def _send(value: Range, send: Send) -> bytes:
         if bound is not None:
             data = send(bound)
             parts += (_LENGTH.pack(len(data)), data)
-    return copies.joined(parts)
+    return sliced.joined(parts)
 
 
 # ---- codecs --------------------------------------------------------------------------------------
@@ -365,7 +365,7 @@ def multirange_codec(oid: int) -> Codec:
 
     def writer(settings: TypeSettings) -> Output:
         write = below.output(settings)
-        return lambda value: copies.enclosed("{", frozen(map(write, each(value))), ",", "}")
+        return lambda value: sliced.enclosed("{", frozen(map(write, each(value))), ",", "}")
 
     def receiver(settings: TypeSettings) -> Receive:
         receive = below.receive(settings)
@@ -382,10 +382,10 @@ def multirange_codec(oid: int) -> Codec:
 
         def sent(value: Multirange) -> bytes:
             pieces = (
-                copies.joined([_LENGTH.pack(len(part)) + part for part in map(send, some)])
-                for some in copies.slices(value, CHUNK)
+                sliced.joined([_LENGTH.pack(len(part)) + part for part in map(send, some)])
+                for some in sliced.slices(value, CHUNK)
             )
-            return copies.joined([_LENGTH.pack(len(value)), *pieces])
+            return sliced.joined([_LENGTH.pack(len(value)), *pieces])
 
         return sent
 

@@ -13,17 +13,17 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from shardforge import copies
-from shardforge.chunks import Pile
-from shardforge.copies import STRETCH
 from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.sliced import STRETCH
+from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
 from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array, Record
 from shardforge.storedtypes import RECORD_OIDS
-from shardforge.turns import breathe, parts
 
 _QUOTED = re.compile(r'["\\(),\s]')
 _PLAIN = re.compile(r'[^"\\,)]{1,8192}')
@@ -41,11 +41,11 @@ def field_types(value: Sequence[Any]) -> tuple[int, ...]:
 def _quoted(text: str) -> str:
     if len(text) <= STRETCH:
         return text if text and _QUOTED.search(text) is None else _in_quotes(text)
-    if not any(map(_QUOTED.search, copies.slices(text, STRETCH))):
+    if not any(map(_QUOTED.search, sliced.slices(text, STRETCH))):
         return text
     if len(text) > FIELD_LENGTH_MAX:
         raise QueryError("out of memory", "54000", detail="The text of a record would be too long.")
-    return copies.quoted(text, _in_quotes)
+    return sliced.quoted(text, _in_quotes)
 
 
 def _in_quotes(text: str) -> str:
@@ -55,7 +55,7 @@ def _in_quotes(text: str) -> str:
 def format_record(value: Sequence[Any], outputs: Sequence[Output]) -> str:
     """record_out: (a,"b c",) with nothing for NULL."""
     fields = ["" if item is None else _quoted(output(item)) for item, output in zip(value, outputs, strict=True)]
-    return copies.enclosed("(", fields, ",", ")")
+    return sliced.enclosed("(", fields, ",", ")")
 
 
 def _writer(settings: TypeSettings) -> Output:

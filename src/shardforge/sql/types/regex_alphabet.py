@@ -15,9 +15,10 @@ from functools import cache, cached_property
 from itertools import pairwise, takewhile
 from typing import Final
 
-from shardforge import copies, letters
+from shardforge import letters
 from shardforge.letters import CODE_MAX, Ranges
-from shardforge.turns import breathe
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 
 _BEYOND_ASCII: Final = 0x80
 _SURROGATES: Final = range(0xD800, 0xE000)
@@ -68,15 +69,15 @@ class _ByClass(Alphabet):
         table = array("I", range(_BEYOND_ASCII)) + array("I", [_SURROGATES.start]) * (CODE_MAX + 1 - _BEYOND_ASCII)
         for runs in self._kinds.values():
             for run, number in runs:
-                for at in range(0, len(run), copies.STRETCH):
-                    size = min(copies.STRETCH, len(run) - at)
+                for at in range(0, len(run), sliced.STRETCH):
+                    size = min(sliced.STRETCH, len(run) - at)
                     table[run[at] : run[at] + size] = array("I", range(number + at, number + at + size))
                     breathe()
         return table
 
     def text(self, text: str) -> str:
         """See `Alphabet`."""
-        return text if text.isascii() else copies.changed(text, lambda piece: piece.translate(self._table))
+        return text if text.isascii() else sliced.changed(text, lambda piece: piece.translate(self._table))
 
     def run(self, low: int, high: int) -> Ranges:
         """See `Alphabet`."""

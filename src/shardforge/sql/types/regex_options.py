@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.turns import each
+from shardforge.scheduler.yielding import each
 
 _COMMENT = r"(\\.|\[\^?\]?(?:\[:.*?:\]|\[\..*?\.\]|\[=.*?=\]|\\.|[^\]])*+\])|\(\?#[^)]*\)"
 """In the group: what only looks like a comment, in an escape or brackets."""

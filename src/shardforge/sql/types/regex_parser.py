@@ -13,13 +13,14 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
-from shardforge import copies, letters
-from shardforge.chunks import Pile, in_order
+from shardforge import letters
 from shardforge.errors import QueryError, unsupported
 from shardforge.letters import Ranges
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.types.regex_alphabet import NATURAL, Alphabet, by_class
 from shardforge.sql.types.regex_options import Flags, without_comments
-from shardforge.turns import ROWS, breathe, each
 
 REPEAT_MAX = 255
 LONGER, SHORTER = 1, 2
@@ -521,7 +522,7 @@ def parse_regex(source: str, options: str = "", alphabet: Alphabet | None = None
     flags.apply(options)
     body = source if flags.quote else _behind_prefixes(source, flags)
     if flags.quote:
-        text = copies.changed(body, lambda piece: "".join([_character(c, NATURAL, flags.ignore_case) for c in piece]))
+        text = sliced.changed(body, lambda piece: "".join([_character(c, NATURAL, flags.ignore_case) for c in piece]))
         return Parsed(Node(text, len(body), len(body), branches=((),)), 0, False, NATURAL, False)
     if flags.expanded or "(?#" in body:
         body = without_comments(body, expanded=flags.expanded)

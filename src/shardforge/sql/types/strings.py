@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Receive, TypeSettings, plain, unpacker
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -49,7 +49,7 @@ def _too_long(type_name: str, length: int) -> QueryError:
 
 
 def _loses_more_than_blanks(value: str, length: int) -> bool:
-    return copies.count(value, " ") - value.count(" ", 0, length) < len(value) - length
+    return sliced.count(value, " ") - value.count(" ", 0, length) < len(value) - length
 
 
 def varchar_coercion(typmod: int, explicit: bool) -> Coercion:
@@ -82,7 +82,7 @@ def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
 
 def bpchar_sort_key(value: str) -> str:
     """Trailing blanks do not count."""
-    return value.rstrip(" ") if len(value) <= copies.SMALL else str(copies.right_stripped(value, " "))
+    return value.rstrip(" ") if len(value) <= sliced.SMALL else str(sliced.right_stripped(value, " "))
 
 
 # ---------------------------------------------------------------- name, "char"

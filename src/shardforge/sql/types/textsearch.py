@@ -14,17 +14,17 @@ from functools import lru_cache
 from itertools import chain, starmap
 from typing import Final, NamedTuple, TypeAlias
 
-from shardforge import copies
-from shardforge.chunks import frozen, in_order
 from shardforge.errors import QueryError, abridged
-from shardforge.hashtables import roomy
 from shardforge.json_texts import lexemes_text
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen, in_order
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import TokenPattern, group_of
-from shardforge.turns import ROWS, breathe, each
 
 TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
 """The lexemes are `frozen`."""
@@ -82,7 +82,7 @@ def _in_order(weights: dict[int, int]) -> tuple[int, ...]:
 
 
 def _stored_size(lexeme: str, places: tuple[int, ...]) -> int:
-    size = len(copies.encoded(lexeme))
+    size = len(sliced.encoded(lexeme))
     return size + size % 2 + 2 + 2 * len(places) if places else size
 
 
@@ -118,7 +118,7 @@ def _entries(text: str) -> Iterator[tuple[str, Sequence[int]]]:
         word = _plain(group_of(lexeme, 2 if lexeme.start(1) < 0 else 1))
         if not word:
             raise _syntax_error("tsvector", text)
-        size = len(copies.encoded(word))
+        size = len(sliced.encoded(word))
         if size > LEXEME_BYTES_MAX:
             raise QueryError(f"word is too long ({size} bytes, max {LEXEME_BYTES_MAX} bytes)", "54000")
         _check_size(total)
@@ -127,9 +127,9 @@ def _entries(text: str) -> Iterator[tuple[str, Sequence[int]]]:
 
 
 def _places(written: str, text: str) -> Sequence[int]:
-    if len(written) <= copies.STRETCH:
+    if len(written) <= sliced.STRETCH:
         return [_place(part, text) for part in written.split(",")]
-    return frozen(_place(part, text) for part in chain.from_iterable(copies.fields(written, ",")))
+    return frozen(_place(part, text) for part in chain.from_iterable(sliced.fields(written, ",")))
 
 
 def _place(part: str, text: str) -> int:
@@ -145,7 +145,7 @@ def _place(part: str, text: str) -> int:
 
 def format_vector(value: TsVector) -> str:
     """Lexemes in quotes, places behind them; D is not written."""
-    return copies.enclosed("", frozen(starmap(_entry_text, each(value))), " ", "")
+    return sliced.enclosed("", frozen(starmap(_entry_text, each(value))), " ", "")
 
 
 def _entry_text(lexeme: str, places: tuple[int, ...]) -> str:
@@ -294,7 +294,7 @@ def parse_query(text: str) -> Query | None:
 
 def _normal_query(text: str) -> str:
     """tsquery_in. A long text is not remembered: it may be all blanks."""
-    return format_query(parse_query(text) if len(text) <= copies.SMALL else read_query(text, Word))
+    return format_query(parse_query(text) if len(text) <= sliced.SMALL else read_query(text, Word))
 
 
 # ---------------------------------------------------------------- binary forms
@@ -311,7 +311,7 @@ def _vector_receiver(settings: TypeSettings) -> Receive:
                 end = data.index(b"\0", at)
                 (places,) = struct.unpack_from("!H", data, end + 1)
                 raw = struct.unpack_from(f"!{places}H", data, end + 3)
-                yield read(copies.part(data, at, end)), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
+                yield read(sliced.part(data, at, end)), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
                 at = end + 3 + 2 * places
         except (struct.error, ValueError):
             raise bad_binary() from None

@@ -13,8 +13,8 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
-from shardforge.copies import SMALL
 from shardforge.errors import abridged
+from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 from shardforge.sql.types.tokens import words

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import regex
 
-from shardforge import copies
 from shardforge.errors import QueryError
-from shardforge.turns import breathe, on_thread
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, on_thread
 
 MOMENT_SECONDS: Final = 0.002
 _BLANKS: Final = re.compile(r"\s*+")
@@ -24,35 +24,35 @@ _WORD: Final = re.compile(r"\S*+")
 
 def check_short(text: str, what: str) -> None:
     """For what nobody writes at length, and no pattern reads in pieces. Raises: 54000."""
-    if len(text) > copies.SMALL:
-        raise QueryError(f"{what} is too long: it may have {copies.SMALL} characters", "54000")
+    if len(text) > sliced.SMALL:
+        raise QueryError(f"{what} is too long: it may have {sliced.SMALL} characters", "54000")
 
 
 def behind_blanks(text: str, at: int) -> int:
     """The first place from `at` on that holds no white space, or the end."""
-    return copies.run_end(_BLANKS, text, at) if text[at : at + 1].isspace() else at
+    return sliced.run_end(_BLANKS, text, at) if text[at : at + 1].isspace() else at
 
 
 def words(text: str) -> Iterable[str]:
     """`text.split()`."""
-    return text.split() if len(text) <= copies.STRETCH else _words(text)
+    return text.split() if len(text) <= sliced.STRETCH else _words(text)
 
 
 def _words(text: str) -> Iterator[str]:
     end = 0
     while (start := behind_blanks(text, end)) < len(text):
-        end = copies.run_end(_WORD, text, start)
-        yield copies.cut(text, start, end)
+        end = sliced.run_end(_WORD, text, start)
+        yield sliced.cut(text, start, end)
         breathe()
 
 
 def quoted_name(text: str, at: int) -> tuple[str | None, int]:
     """The name whose opening double quote is at a place, and the place behind it; None if it is not closed."""
-    end = copies.find(text, '"', at + 1)
+    end = sliced.find(text, '"', at + 1)
     while end >= 0 and text.startswith('"', end + 1):
         breathe()
-        end = copies.find(text, '"', end + 2)
-    return (None, at) if end < 0 else (copies.replaced(copies.cut(text, at + 1, end), '""', '"'), end + 1)
+        end = sliced.find(text, '"', end + 2)
+    return (None, at) if end < 0 else (sliced.replaced(sliced.cut(text, at + 1, end), '""', '"'), end + 1)
 
 
 class TokenPattern:
@@ -67,35 +67,35 @@ class TokenPattern:
 
     def match(self, text: str, at: int = 0) -> re.Match[str] | None:
         """The token that begins at a place."""
-        if len(text) <= copies.SMALL:
+        if len(text) <= sliced.SMALL:
             return self._pattern.match(text, at)
         found: re.Match[str] | None = _token(self._patient.match, text, at)
         return found
 
     def sub(self, replacement: Callable[[re.Match[str]], str], text: str) -> str:
         """The text with each token replaced. No token is empty."""
-        if len(text) <= copies.SMALL:
+        if len(text) <= sliced.SMALL:
             return self._pattern.sub(replacement, text)
         made, at = "", 0
         while True:  # with a condition here, Python 3.11 would not let the text grow in place
             found = _token(self._patient.search, text, at)
             if found is None:
                 break
-            made += copies.cut(text, at, found.start())
+            made += sliced.cut(text, at, found.start())
             made += replacement(found)
             at = found.end()
-        rest = copies.cut(text, at, len(text))
-        return copies.text_of([made, rest]) if made else rest
+        rest = sliced.cut(text, at, len(text))
+        return sliced.text_of([made, rest]) if made else rest
 
 
 def group_of(found: re.Match[str], number: int) -> str:
     """`found[number] or ""`, which may be long."""
-    return copies.cut(found.string, *found.span(number))
+    return sliced.cut(found.string, *found.span(number))
 
 
 def _token(method: Callable[..., Any], text: str, at: int) -> Any:
     """`regex` does not look at the clock while it repeats one character. So a window tells whether a token is long."""
-    end = at + copies.SMALL
+    end = at + sliced.SMALL
     near = None if end >= len(text) else method(text, at, end, partial=True)
     if near is not None and near.end() == end:
         return on_thread(partial(method, concurrent=True), text, at)

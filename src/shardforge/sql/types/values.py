@@ -14,12 +14,12 @@ from itertools import chain
 from json import JSONDecoder
 from typing import Any, NamedTuple, TypeAlias
 
-from shardforge.chunks import frozen
-from shardforge.hashtables import key_set
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import ROWS, each
 from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.long_trees import is_long, object_of
 from shardforge.storage import valuecodec
-from shardforge.turns import ROWS, each
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 

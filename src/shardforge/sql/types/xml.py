@@ -6,12 +6,12 @@ import re
 from typing import Any, Final
 from xml.parsers import expat
 
-from shardforge import copies
 from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, TypeSettings, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
-from shardforge.turns import breathe
 
 _DECLARATION: Final = re.compile(r"<\?xml\s")
 _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']")
@@ -29,15 +29,15 @@ def declaration_end(text: str, start: int = 0) -> int:
     """Behind the declaration that begins at a place; that place if none does."""
     if _DECLARATION.match(text, start) is None:
         return start
-    end = copies.find(text, ">", start)
+    end = sliced.find(text, ">", start)
     return end + 1 if end > 0 and text[end - 1] == "?" else start
 
 
 def _has_doctype(text: str, at: int) -> bool:
     """Whether a DOCTYPE comes next, perhaps behind comments and processing instructions."""
-    while text.startswith(("<!--", "<?"), at := copies.run_end(_SPACE, text, at)):
+    while text.startswith(("<!--", "<?"), at := sliced.run_end(_SPACE, text, at)):
         closing = "?>" if text.startswith("<?", at) else "-->"
-        end = copies.find(text, closing, at + 2)
+        end = sliced.find(text, closing, at + 2)
         if end < 0:
             return False
         at = end + len(closing)
@@ -102,7 +102,7 @@ def parse_xml(text: str, *, document: bool = False) -> str:
     end = declaration_end(text)
     if not end:
         return text
-    return copies.enclosed(declaration(*declared(text)), [copies.cut(text, end, len(text))], "", "")
+    return sliced.enclosed(declaration(*declared(text)), [sliced.cut(text, end, len(text))], "", "")
 
 
 def declared(text: str) -> tuple[str, str]:

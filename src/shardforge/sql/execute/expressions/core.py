@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.turns import breathe
 
 Layout: TypeAlias = Mapping[ColumnId, int]
 Function: TypeAlias = Callable[[Any, Any], Any]

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.calls import implementation_of, is_strict
@@ -18,7 +19,6 @@ from shardforge.sql.execute.expressions.core import Function, Layout, compile_ex
 from shardforge.sql.functions.registry import Implementation
 from shardforge.sql.types.registry import is_array, sort_key, type_by_oid
 from shardforge.sql.types.values import Array, keys_of
-from shardforge.turns import each, parts
 
 Key = Callable[[Any], Any] | None
 FEW = 8

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.core import (
     Function,
@@ -21,7 +22,6 @@ from shardforge.sql.types.registry import (
     output_function,
 )
 from shardforge.sql.types.values import Array, Jsonb, Record
-from shardforge.turns import each
 
 
 @compiles(tree.IoCast)

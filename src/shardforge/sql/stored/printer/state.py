@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import BindEnvironment, NameUses, tree
 from shardforge.sql.bind.dispatch import bind
 from shardforge.sql.bind.pathways import Coercion, can_coerce, pathway
@@ -22,7 +23,6 @@ from shardforge.sql.stored.printer.terms import Kind, Term
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import output_function
-from shardforge.turns import breathe
 
 STEP: Final = 8
 """How far a query's contents are indented."""

@@ -14,8 +14,8 @@ from math import log2
 from sys import getsizeof
 from typing import Any, Final, TypeVar
 
-from shardforge.chunks import Pile
-from shardforge.turns import ROWS, breathe, bury, each
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import ROWS, breathe, bury, each
 
 K = TypeVar("K")
 V = TypeVar("V")

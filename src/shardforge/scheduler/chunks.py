@@ -17,7 +17,7 @@ from itertools import chain, islice, repeat
 from operator import length_hint
 from typing import Any, Final, TypeVar, overload
 
-from shardforge.turns import breathe, bury, each, hide
+from shardforge.scheduler.yielding import breathe, bury, each, hide
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from itertools import chain
 from operator import itemgetter, methodcaller
 from typing import Any, Final
 
-from shardforge.text_moves import LONG, filled
-from shardforge.turns import breathe, each, on_thread
+from shardforge.scheduler.text_moves import LONG, filled
+from shardforge.scheduler.yielding import breathe, each, on_thread
 
 PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from shardforge import copies
-from shardforge.turns import breathe
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe
 
 _BIN_32: Final = 0xC6
 _FIXARRAY: Final = 0x90
@@ -29,7 +29,7 @@ def packed(message: object, before: bytes = b"") -> bytes:
     """What msgspec's encoder makes of a message, behind the bytes `before`."""
     parts = [before]
     _add(msgspec.to_builtins(message, builtin_types=(bytes,)), parts)
-    return copies.joined(parts)
+    return sliced.joined(parts)
 
 
 def _add(plain: Any, parts: list[bytes]) -> None:
@@ -54,16 +54,16 @@ def _array_head(count: int) -> bytes:
 
 def unpacked(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any]) -> Any:
     """`decoder.decode(data)`. Raises: MsgspecError."""
-    if len(data) <= copies.PIECE:
+    if len(data) <= sliced.PIECE:
         return decoder.decode(data)
     return msgspec.convert(_plain(memoryview(data)), decoder.type, builtin_types=(bytes,))
 
 
 def _plain(data: memoryview) -> Any:
     breathe()
-    if len(data) > copies.PIECE:
+    if len(data) > sliced.PIECE:
         if data[0] in _ARRAYS:
             return [_plain(memoryview(item)) for item in _items(data)]
         if data[0] == _BIN_32:
-            return copies.joined([bytes(piece) for piece in copies.slices(data[_BIN_32_HEAD_BYTES:], copies.PIECE)])
+            return sliced.joined([bytes(piece) for piece in sliced.slices(data[_BIN_32_HEAD_BYTES:], sliced.PIECE)])
     return msgspec.msgpack.decode(data)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, Generic, TypeVar, final
 
-from shardforge.hashtables import OWNERS, SLOTS, Divided
+from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
 
 V = TypeVar("V")
 

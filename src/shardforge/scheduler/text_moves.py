@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ctypes import POINTER, byref, c_int, c_ssize_t, c_uint32, c_void_p, py_object, pythonapi
 from typing import Final
 
-from shardforge.turns import breathe
+from shardforge.scheduler.yielding import breathe
 
 _ASCII: Final = 0x7F
 _LATIN1: Final = 0xFF
