@@ -13,9 +13,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import feather, parquet
 
-from shardforge.imports.choices import Choices, FileError
-from shardforge.imports.columns import Target, column_name, column_names
-from shardforge.imports.sources import open_source
+from shardforge.importer.choices import Choices, FileError
+from shardforge.importer.columns import Target, column_name, column_names
+from shardforge.importer.sources import open_source
 
 TABLE = (
     'No,Customer,Price,Ordered,Paid,Zip\n1,"Müller, Anna",12.50,2024-03-25,true,01234\n2,Zoë,1000,2024-04-01,,00100\n'

@@ -30,7 +30,7 @@ DOORS = {
     "prometheus_client": {"adapters/metrics.py"},
     "opentelemetry": {"adapters/tracing.py"},
     "structlog": {"adapters/logs.py"},
-    "openpyxl": {"imports/workbooks.py"},
+    "openpyxl": {"importer/workbooks.py"},
     "obstore": {"backup/place.py"},
     "cryptography": {
         "backup/blocks.py",
@@ -59,7 +59,7 @@ DOORS = {
     },
     "pyarrow": {
         "client/frames.py",
-        "imports/arrow_files.py",
+        "importer/arrow_files.py",
         "sql/bulk/conversions.py",
         "sql/bulk/encoding.py",
         "sql/bulk/entries.py",

@@ -59,10 +59,10 @@ def import_files(
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     from shardforge.cli.shell import DEFAULT_DSN
-    from shardforge.imports.choices import Choices
-    from shardforge.imports.columns import column_name
-    from shardforge.imports.loading import load, roundings, targets_of
-    from shardforge.imports.sources import open_source
+    from shardforge.importer.choices import Choices
+    from shardforge.importer.columns import column_name
+    from shardforge.importer.loading import load, roundings, targets_of
+    from shardforge.importer.sources import open_source
 
     choices = Choices(
         encoding=encoding,

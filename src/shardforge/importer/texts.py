@@ -6,7 +6,7 @@ import codecs
 from collections.abc import Iterator
 from pathlib import Path
 
-from shardforge.imports.choices import FileError
+from shardforge.importer.choices import FileError
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),

@@ -13,9 +13,9 @@ from typing import Any
 
 import openpyxl
 
-from shardforge.imports.choices import Choices, FileError, shown
-from shardforge.imports.forms import Exact
-from shardforge.imports.sheets import Row, Sheet
+from shardforge.importer.choices import Choices, FileError, shown
+from shardforge.importer.forms import Exact
+from shardforge.importer.sheets import Row, Sheet
 
 
 def workbook_sheet(file: Path, choices: Choices) -> Sheet:

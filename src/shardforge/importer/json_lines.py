@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from shardforge.imports.choices import FileError, shown
-from shardforge.imports.forms import Exact, Json
-from shardforge.imports.sheets import Row
-from shardforge.imports.texts import lines_of
+from shardforge.importer.choices import FileError, shown
+from shardforge.importer.forms import Exact, Json
+from shardforge.importer.sheets import Row
+from shardforge.importer.texts import lines_of
 
 _SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
 _BEGINS_AS_JSON: Final = re.compile(r'\s*\[?\s*\{\s*"(?:[^"\\]|\\.)*"\s*:').match

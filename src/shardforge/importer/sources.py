@@ -6,13 +6,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from shardforge.imports.choices import Choices, FileError, shown
-from shardforge.imports.columns import Column, Target, column_names
-from shardforge.imports.delimited import delimited_sheet
-from shardforge.imports.json_lines import JsonLines, is_json
-from shardforge.imports.kinds import Kind, styles_told
-from shardforge.imports.sheets import Table
-from shardforge.imports.texts import encoding_of
+from shardforge.importer.choices import Choices, FileError, shown
+from shardforge.importer.columns import Column, Target, column_names
+from shardforge.importer.delimited import delimited_sheet
+from shardforge.importer.json_lines import JsonLines, is_json
+from shardforge.importer.kinds import Kind, styles_told
+from shardforge.importer.sheets import Table
+from shardforge.importer.texts import encoding_of
 
 _ARROW_STARTS: Final = {b"PAR1\x15": "parquet", b"ARROW1\0": "arrow", b"\xff\xff\xff\xff": "arrow"}
 _ARROW_SUFFIXES: Final = {".parquet": "parquet", ".arrow": "arrow", ".feather": "arrow"}
@@ -88,11 +88,11 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
         start = opened.read(8)
     form = next((form for magic, form in _ARROW_STARTS.items() if start.startswith(magic)), None)
     if form := form or _ARROW_SUFFIXES.get(file.suffix.lower()):
-        from shardforge.imports.arrow_files import ArrowSource  # pyarrow and openpyxl are slow to load
+        from shardforge.importer.arrow_files import ArrowSource  # pyarrow and openpyxl are slow to load
 
         return ArrowSource(file, form, targets)
     if start.startswith(_ZIP):
-        from shardforge.imports.workbooks import workbook_sheet
+        from shardforge.importer.workbooks import workbook_sheet
 
         return CellSource(file.name, workbook_sheet(file, choices), choices, targets, typed=True)
     if start.startswith(_OLD_OFFICE):

@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge.errors import QueryError
-from shardforge.imports.choices import FileError, shown
-from shardforge.imports.columns import Column, Target, column_names
+from shardforge.importer.choices import FileError, shown
+from shardforge.importer.columns import Column, Target, column_names
 from shardforge.sql.columns.arrow import SQL_TYPE, data_type
 from shardforge.sql.columns.arrow_texts import TextsOf, sql_type_of, texts_of
 from shardforge.sql.columns.files import FileReader

@@ -10,9 +10,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from shardforge.imports.choices import Choices, FileError
-from shardforge.imports.sheets import SAMPLE_ROWS, Cells, Row, Sheet, extent, usual_width
-from shardforge.imports.texts import lines_of
+from shardforge.importer.choices import Choices, FileError
+from shardforge.importer.sheets import SAMPLE_ROWS, Cells, Row, Sheet, extent, usual_width
+from shardforge.importer.texts import lines_of
 
 _SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
 _DECLARED: Final = re.compile(r"sep=(.)[\r\n]+").fullmatch

@@ -10,9 +10,9 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from shardforge.imports.choices import Choices, FileError, counted, shown
-from shardforge.imports.columns import Target
-from shardforge.imports.forms import (
+from shardforge.importer.choices import Choices, FileError, counted, shown
+from shardforge.importer.columns import Target
+from shardforge.importer.forms import (
     COMMA,
     MOMENTS,
     NUMBERS,

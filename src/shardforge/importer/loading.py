@@ -10,8 +10,8 @@ import psycopg
 from psycopg import sql
 
 from shardforge.errors import QueryError
-from shardforge.imports.columns import Column, Target
-from shardforge.imports.sources import Source
+from shardforge.importer.columns import Column, Target
+from shardforge.importer.sources import Source
 
 REPORT_ROWS: Final = 1000
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final, Protocol, TypeAlias
 
-from shardforge.imports.choices import Choices, FileError, counted, shown
-from shardforge.imports.forms import is_value
-from shardforge.imports.kinds import MISSING
+from shardforge.importer.choices import Choices, FileError, counted, shown
+from shardforge.importer.forms import is_value
+from shardforge.importer.kinds import MISSING
 
 SAMPLE_ROWS: Final = 1000
 _TITLES_MAX: Final = 20
