@@ -48,9 +48,10 @@ COMPILED: Final = {
     "sql.remote": "catalog numbers scope service session transaction",
     "sql.session": "instance names outcome prepared session settings undecided utility",
     "sql.types": "integers",
-    "storage": (
-        "mvcc newest_cache old_versions rocksdb rocksdb_memory rocksdb_snapshot rowcodec wal wal_format wal_index"
-    ),
+    "storage": "mvcc newest_cache old_versions",
+    "storage.rocksdb": "engine memory snapshot",
+    "storage.rows": "rowcodec",
+    "storage.wal": "format index log",
     "txn": (
         "commit commit_part coordinator deadlock followed following lease locks oracle participant "
         "replica_store snapshots standby timestamps transaction waits writes"
@@ -64,7 +65,7 @@ INTERPRETED: Final = {
     "sql.session.cursors": "asynchronous generators",
     "sql.session.scripts": "asynchronous generators",
     "sql.session.statements": "mypyc crashes on it",
-    "storage.valuecodec": "functions as class attributes",
+    "storage.rows.valuecodec": "functions as class attributes",
     "txn.reads": "asynchronous generators",
     "txn.spans": "asynchronous generators",
 }

@@ -30,7 +30,7 @@ from shardforge.sql.functions import registry as functions
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import registry as types
-from shardforge.storage import valuecodec
+from shardforge.storage.rows import valuecodec
 from shardforge.telemetry import COMPILED
 
 T = TypeVar("T")

@@ -7,10 +7,8 @@ import pytest
 
 from shardforge.errors import StorageError
 from shardforge.storage.files import OsFiles
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import (
-    unpack_mark,
-)
+from shardforge.storage.wal.format import unpack_mark
+from shardforge.storage.wal.log import RaftLog
 
 
 def entries(low: int, high: int, term: int = 1) -> list[tuple[int, int, bytes]]:

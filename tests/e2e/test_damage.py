@@ -11,8 +11,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from shardforge.storage.wal_format import unpack_mark
-from shardforge.storage.wal_recovery import segment_name
+from shardforge.storage.wal.format import unpack_mark
+from shardforge.storage.wal.recovery import segment_name
 from tests.e2e.clusters import ClusterProcesses
 
 pytestmark = pytest.mark.e2e

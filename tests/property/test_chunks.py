@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from shardforge.scheduler.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, in_order, repeated
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
-from shardforge.storage import valuecodec
+from shardforge.storage.rows import valuecodec
 
 NEAR_AN_EDGE = st.builds(lambda chunks, more: max(chunks * CHUNK + more, 0), st.integers(0, 20), st.integers(-2, 2))
 BOUNDS = st.none() | NEAR_AN_EDGE | NEAR_AN_EDGE.map(lambda bound: -bound)

@@ -11,7 +11,7 @@ from shardforge.keys import key_encoder
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
 from shardforge.sql.ddl.enum_types import place_of
 from shardforge.sql.types.values import Array
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storedtypes import ENUM_OIDS
 
 MOOD = ENUM_OIDS.start + 2 * 20000

@@ -19,7 +19,7 @@ from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.pgdata import procs
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 from tests.inprocess import run, running_node, session_of
 from tests.remote_filters import Scan
 

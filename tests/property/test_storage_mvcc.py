@@ -15,8 +15,8 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.newest_cache import ABSENT, CacheMemory, NewestCache
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
 
 ENCODE = key_encoder([(25, False, False)])
 NAMES = ["", "\x01", "a", "a\x01", "ab", "b", "\U0010ffff"]

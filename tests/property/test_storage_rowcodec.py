@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from shardforge.errors import QueryError, StorageError
 from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 
 INT32 = st.integers(-(2**31), 2**31 - 1)
 INT64 = st.integers(-(2**63), 2**63 - 1)

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from shardforge.errors import StorageError
 from shardforge.storage.files import OsFiles
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import HardState
+from shardforge.storage.wal.format import HardState
+from shardforge.storage.wal.log import RaftLog
 
 SEGMENT_SIZE = 500
 

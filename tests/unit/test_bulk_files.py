@@ -23,9 +23,9 @@ from shardforge.sql.execute.rowwriter import RowWriter
 from shardforge.sql.types import oids
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rowblocks import BlockReader
-from shardforge.storage.rowblocks import rows_of as stored_rows
-from shardforge.storage.sorted_files import read_pairs
+from shardforge.storage.rows.rowblocks import BlockReader
+from shardforge.storage.rows.rowblocks import rows_of as stored_rows
+from shardforge.storage.sst.writer import read_pairs
 from tests.unit.test_rowblocks import rows_of
 
 TYPES = [oids.INT4, oids.TEXT, oids.INT8, oids.BPCHAR, oids.NUMERIC, oids.DATE, oids.UUID, oids.FLOAT8, oids.BYTEA]

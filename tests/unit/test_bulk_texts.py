@@ -16,8 +16,8 @@ from shardforge.sql.session.copy_format import CopyFormat
 from shardforge.sql.session.copy_lines import LineReader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion, input_function
-from shardforge.storage.rowblocks import BlockWriter
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowblocks import BlockWriter
+from shardforge.storage.rows.rowcodec import RowCodec
 
 SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None)
 TEXT, CSV = CopyFormat(), CopyFormat(csv=True, delimiter=",", null="")

@@ -27,7 +27,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Interval
-from shardforge.storage.rowcolumns import MICROS_TO_2000
+from shardforge.storage.rows.rowcolumns import MICROS_TO_2000
 from tests.inprocess import running_node, session_of
 
 NAN, INFINITY = float("nan"), float("inf")

@@ -25,7 +25,7 @@ import pytest
 import shardforge
 from shardforge.adapters.clock import SystemClock
 from shardforge.scheduler import sliced
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.telemetry import COMPILED
 from tests.inprocess import run, running_node, session_of
 

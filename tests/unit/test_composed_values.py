@@ -10,7 +10,7 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids, registry
 from shardforge.sql.types.values import Record
-from shardforge.storage import valuecodec
+from shardforge.storage.rows import valuecodec
 from shardforge.storedtypes import COMPOSITE_OIDS, range_type_oid
 from tests.unit.test_functions_golden import Settings
 

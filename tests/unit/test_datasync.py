@@ -15,7 +15,7 @@ from shardforge.adapters import datasync
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.datasync import LoopDatasync
 from shardforge.errors import StorageError
-from shardforge.storage.wal import RaftLog
+from shardforge.storage.wal.log import RaftLog
 from tests.peers import LOOPS
 
 NOT_OPEN = 1 << 20

@@ -9,10 +9,10 @@ import pyarrow as pa
 import pytest
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.even_tables import write_even
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.tables import Table
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.sst.even_tables import write_even
+from shardforge.storage.sst.reader import Table
 
 MEMORY = SharedMemory(64 << 20, 8 << 20)
 

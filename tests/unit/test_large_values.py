@@ -19,9 +19,9 @@ from shardforge.shard.machine import STEP_BYTES
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
 from shardforge.storage import mvcc
-from shardforge.storage.large_values import AHEAD_END, STUBS_END
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.fragments import FRAGMENT_BYTES
 from shardforge.txn.participant import Participant

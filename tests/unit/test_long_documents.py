@@ -24,7 +24,7 @@ from shardforge.sql.types.hstore import parse_hstore
 from shardforge.sql.types.json import format_jsonb, parse_json, parse_jsonb
 from shardforge.sql.types.long_trees import LongList, LongObject
 from shardforge.sql.types.values import Array, Jsonb
-from shardforge.storage import valuecodec
+from shardforge.storage.rows import valuecodec
 from tests.breaths import Counting
 from tests.golden.calls import Settings, context
 

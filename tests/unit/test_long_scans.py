@@ -8,16 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.storage import mvcc, tables
+from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Pair, Write
-from shardforge.storage.engine_copies import open_copy
-from shardforge.storage.long_scans import pairs_between
-from shardforge.storage.pairs import Pairs, pairs_of
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.sorted_files import TableWriter
-from shardforge.storage.versions import seen_at
+from shardforge.storage.rocksdb.checkpoints import open_copy
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rows.versions import seen_at
+from shardforge.storage.sst import reader as tables
+from shardforge.storage.sst.long_scans import pairs_between
+from shardforge.storage.sst.pairs import Pairs, pairs_of
+from shardforge.storage.sst.writer import TableWriter
 
 MEMORY = SharedMemory(8 << 20, 8 << 20)
 COMPRESSIONS: list[Compression] = ["lz4", "zstd", "none", "snappy"]

@@ -12,8 +12,8 @@ import pytest
 from shardforge.config import Config
 from shardforge.storage import mvcc, old_versions
 from shardforge.storage.engine import InTurns, Outline
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn import spans
 from tests.inprocess import MEMORY, run, running_node, session_of
 

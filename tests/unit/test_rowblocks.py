@@ -10,9 +10,9 @@ import pytest
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
-from shardforge.storage.rowblocks import BlockReader, BlockWriter
-from shardforge.storage.rowblocks import rows_of as stored_rows
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter
+from shardforge.storage.rows.rowblocks import rows_of as stored_rows
+from shardforge.storage.rows.rowcodec import RowCodec
 
 SAMPLES = {
     oids.INT2: ("-32768", "7", "32767"),

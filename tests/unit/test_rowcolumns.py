@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime_calendar import DATE_INFINITY
-from shardforge.storage.rowcodec import RowCodec
-from shardforge.storage.rowcolumns import OutOfRangeError, RowColumns
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
 
 DAY_0, MOMENT_0 = datetime.date(2000, 1, 1), datetime.datetime(2000, 1, 1)  # noqa: DTZ001  # all are in UTC
 TEXTS = ["", "a", "twelve bytes", "thirteen byte", "é" * 7, "x" * 100]

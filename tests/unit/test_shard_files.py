@@ -18,10 +18,10 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_checks import FileChecks
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.wal import RaftLog
+from shardforge.storage.rocksdb.checks import FileChecks
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.wal.log import RaftLog
 
 SHARD = ShardDescriptor(ShardId(1), Span(b"", b"\xff"), 1, ())
 OLD: list[Write] = [(b"k%04d" % number, b"old") for number in range(2000)]

@@ -22,7 +22,7 @@ from shardforge.shard.command import (
     may_ingest,
 )
 from shardforge.storage import mvcc
-from shardforge.storage.sorted_files import plain_pairs
+from shardforge.storage.sst.writer import plain_pairs
 from tests.asynchronous import given_by
 from tests.unit.test_shard_group import KEY, Group, run, until
 

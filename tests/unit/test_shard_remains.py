@@ -21,8 +21,8 @@ from shardforge.shard.remains import drop_torn_files
 from shardforge.shard.replica import Replica
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb_options import files_of
-from shardforge.storage.wal_format import unpack_mark
+from shardforge.storage.rocksdb.options import files_of
+from shardforge.storage.wal.format import unpack_mark
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import Store, open_store
 from tests.inprocess import MEMORY, failure, run, running_node, session_of

@@ -12,9 +12,9 @@ from shardforge.shard.command import Commit, CommitRecord, Outcome
 from shardforge.shard.repair import Repair
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.wal import RaftLog
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.wal.log import RaftLog
 from tests.asynchronous import given_by
 from tests.raft_logs import contents, entries, reopened, segments
 from tests.unit.test_shard_group import KEY, Group, run, until

@@ -48,7 +48,7 @@ from shardforge.storage.engine import EngineError
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine
+from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import open_store, start_store
 from shardforge.txn.timestamps import TimestampOracle

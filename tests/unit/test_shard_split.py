@@ -24,7 +24,7 @@ from shardforge.shard.split import Division, division
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.participant import DRAIN_SECONDS
 from shardforge.txn.splitting import participant_of, split

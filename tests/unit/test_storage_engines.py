@@ -15,12 +15,12 @@ import pytest
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.storage.engine import Engine, EngineClosedError, Outline
-from shardforge.storage.large_values import is_stub
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_waits import LEVEL0_FILES_MAX
-from shardforge.storage.sorted_files import plain_pairs
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.large_values import is_stub
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.waits import LEVEL0_FILES_MAX
+from shardforge.storage.sst.writer import plain_pairs
 
 Open = Callable[[Path], Engine]
 
@@ -271,8 +271,8 @@ def test_rocksdb_keeps_what_was_flushed_through_a_kill(tmp_path: Path, shared: S
     """A killed process loses whole batches from the end, and nothing that a flush covered."""
     program = (
         "import sys, os; from pathlib import Path\n"
-        "from shardforge.storage.rocksdb import RocksEngine\n"
-        "from shardforge.storage.rocksdb_memory import SharedMemory\n"
+        "from shardforge.storage.rocksdb.engine import RocksEngine\n"
+        "from shardforge.storage.rocksdb.memory import SharedMemory\n"
         "engine = RocksEngine(Path(sys.argv[1]), SharedMemory(1 << 20, 1 << 20))\n"
         "for n in range(100):\n"
         "    engine.write([(b'x%03d' % n, b''), (b'y%03d' % n, b'')])\n"

@@ -12,10 +12,10 @@ import pytest
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Pair
-from shardforge.storage.piece_files import SIZE_MIN
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.sorted_files import TableWriter
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.piece_files import SIZE_MIN
+from shardforge.storage.sst.writer import TableWriter
 
 MEMORY = SharedMemory(8 << 20, 64 << 20)
 ROWS = [(b"v%05d" % number, random.Random(number).randbytes(200)) for number in range(1000)]

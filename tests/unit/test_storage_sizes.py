@@ -11,8 +11,8 @@ from shardforge.cluster.splitpoint import Survey, choose
 from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Compression
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
 
 MEMORY = SharedMemory(8 << 20, 64 << 20)
 ROWS = 4000

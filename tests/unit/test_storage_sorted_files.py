@@ -11,9 +11,9 @@ import pytest
 
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.sorted_files import TableWriter, plain_pairs
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
 KEYS = [b"k%04d" % n for n in range(3000)]
 VALUES = [b"value %d" % n for n in range(3000)]

@@ -5,11 +5,11 @@ from itertools import pairwise
 
 import pytest
 
-from shardforge.storage import rocksdb_sparse
 from shardforge.storage.damage import DamageError
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_sparse import between
+from shardforge.storage.rocksdb import sparse
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.sparse import between
 
 DIRECTIONS = pytest.mark.parametrize("reverse", [False, True])
 
@@ -29,7 +29,7 @@ def remove(engine, keys):
 @DIRECTIONS
 @pytest.mark.parametrize("seed", range(12))
 def test_it_finds_what_a_plain_scan_finds(engine, monkeypatch, seed, reverse):
-    monkeypatch.setattr(rocksdb_sparse, "REMOVED_MAX", 32)
+    monkeypatch.setattr(sparse, "REMOVED_MAX", 32)
     chance = random.Random(seed)
     prefixes = [b"i" + bytes(chance.choices(b"\x00\x01a\xff", k=chance.randrange(12))) for _ in range(5)]
     keys = [prefix + b"b" + n.to_bytes(3) for prefix in prefixes for n in range(chance.randrange(1, 1500))]
@@ -45,10 +45,10 @@ def test_it_finds_what_a_plain_scan_finds(engine, monkeypatch, seed, reverse):
 @DIRECTIONS
 def test_others_have_a_turn_for_every_few_hundred_removed_keys(engine, monkeypatch, reverse):
     turns = []
-    monkeypatch.setattr(rocksdb_sparse, "breathe", lambda: turns.append(None))
+    monkeypatch.setattr(sparse, "breathe", lambda: turns.append(None))
     remove(engine, [b"i%08d" % n for n in range(50_000)])
     assert list(engine.scan_sparse(b"i", b"j", reverse=reverse)) == []
-    fewest = 50_000 // rocksdb_sparse.REMOVED_MAX
+    fewest = 50_000 // sparse.REMOVED_MAX
     assert fewest < len(turns) < 15 * fewest
 
 
@@ -68,7 +68,7 @@ def test_pairs_that_stay_are_found_once_while_others_write(engine, monkeypatch, 
     engine.write([(key, b"") for key in staying])
     others = [key for key in keys if key not in staying]
     writes = ((chance.choice(others), chance.choice([b"", None, None])) for _ in range(10**6))
-    monkeypatch.setattr(rocksdb_sparse, "breathe", lambda: engine.write([next(writes)]))
+    monkeypatch.setattr(sparse, "breathe", lambda: engine.write([next(writes)]))
     found = [key for key, _ in engine.scan_sparse(b"i", b"j", reverse=reverse)]
     assert staying <= set(found)
     assert all((earlier > later) if reverse else (earlier < later) for earlier, later in pairwise(found))

@@ -5,10 +5,8 @@ import queue
 import threading
 from pathlib import Path
 
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import (
-    HardState,
-)
+from shardforge.storage.wal.format import HardState
+from shardforge.storage.wal.log import RaftLog
 from tests.raft_logs import FaultyFiles, contents, entries, reopened, segments
 
 

@@ -10,12 +10,8 @@ from shardforge.ids import NodeId
 from shardforge.raft.messages import ConfState, HardState
 from shardforge.shard.command import Applied
 from shardforge.shard.consensus import LogReader
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import (
-    HEADER_SIZE,
-    MARK_SIZE,
-    unpack_mark,
-)
+from shardforge.storage.wal.format import HEADER_SIZE, MARK_SIZE, unpack_mark
+from shardforge.storage.wal.log import RaftLog
 from tests.raft_logs import (
     FaultyFiles,
     contents,

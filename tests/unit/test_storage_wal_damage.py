@@ -7,8 +7,7 @@ import pytest
 from google_crc32c import value as crc32c
 
 from shardforge.errors import StorageError
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import (
+from shardforge.storage.wal.format import (
     BASE,
     ENTRY,
     HARD,
@@ -22,6 +21,7 @@ from shardforge.storage.wal_format import (
     pack_record,
     records,
 )
+from shardforge.storage.wal.log import RaftLog
 from tests.raft_logs import contents, entries, refused, reopened, segments, unsynced, write_log
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from shardforge.errors import StorageError
 from shardforge.storage.files import NoSpaceError, OsFiles
-from shardforge.storage.wal import RaftLog
+from shardforge.storage.wal.log import RaftLog
 from tests.raft_logs import (
     SEGMENT_SIZE_SMALL,
     FaultyFiles,

@@ -21,10 +21,10 @@ from shardforge.shard.log import ShardLog
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
-from shardforge.storage.engine_folders import new_folder
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.past_damage import read_past
+from shardforge.storage.rocksdb.engine_folders import new_folder
 
 MakeEngine: TypeAlias = Callable[[Path, bool], Engine]
 """An engine over a folder. True: though files of it are damaged."""

@@ -29,14 +29,14 @@ from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Engine, EngineError
-from shardforge.storage.engine_folders import DATA, new_folder, remove, remove_others
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.engine_folders import DATA, new_folder, remove, remove_others
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.space import segment_size
-from shardforge.storage.wal import RaftLog
+from shardforge.storage.wal.log import RaftLog
 
 KEPT = "read-only"
 """The file that says that a shard is damaged, and that there is no other copy: removing it is a person's decision."""

@@ -12,7 +12,7 @@ from typing import Protocol
 from shardforge.ports import Blocking
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.wal_format import HardState
+from shardforge.storage.wal.format import HardState
 
 Entry = tuple[int, int, bytes]
 """(index, term, data)"""

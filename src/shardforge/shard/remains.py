@@ -50,13 +50,13 @@ from shardforge.shard.survivor import go_on_alone
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline
-from shardforge.storage.engine_folders import new_folder
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb_options import make_manifest
-from shardforge.storage.wal import RaftLog
-from shardforge.storage.wal_format import unpack_entry
-from shardforge.storage.wal_remains import LogRemains, begin_anew
+from shardforge.storage.rocksdb.engine_folders import new_folder
+from shardforge.storage.rocksdb.options import make_manifest
+from shardforge.storage.wal.format import unpack_entry
+from shardforge.storage.wal.log import RaftLog
+from shardforge.storage.wal.remains import LogRemains, begin_anew
 
 WRITES_KEPT: Final = 1000
 """So many writes of lost commits are remembered, for people."""

@@ -177,7 +177,7 @@ class Engine(Reader, Protocol):
         ...
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
-        """Add the pairs of a sorted file (`storage.sorted_files`), given in pieces, at once and durably; blocks.
+        """Add the pairs of a sorted file (`storage.sst.writer`), given in pieces, at once and durably; blocks.
 
         To do so again changes nothing.
         """

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from shardforge.scheduler.yielding import ROWS, breathe
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair
-from shardforge.storage.large_values import is_stub, stub_of
+from shardforge.storage.rocksdb.large_values import is_stub, stub_of
 
 COUNTED_MAX: Final = 4000
 """A span of so many versions is counted, unless they are more than a megabyte."""

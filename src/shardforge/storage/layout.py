@@ -35,8 +35,8 @@ from google_crc32c import value as crc32c
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.files import Files, OsFiles, failure, write_whole
+from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
 
 FORMAT_VERSION: Final = 2

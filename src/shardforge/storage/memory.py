@@ -20,7 +20,7 @@ from sortedcontainers import SortedDict
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair, Write
-from shardforge.storage.sorted_files import read_pairs
+from shardforge.storage.sst.writer import read_pairs
 
 _SCAN_CHUNK = 256
 CHECKPOINT_NAME = "pairs"

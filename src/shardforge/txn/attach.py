@@ -24,7 +24,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
-from shardforge.storage.sorted_files import read_pairs
+from shardforge.storage.sst.writer import read_pairs
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intents_in
 

@@ -23,10 +23,10 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
-from shardforge.storage.engine_folders import DATA
 from shardforge.storage.layout import DataDirectory, ShardMetadata
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.engine_folders import DATA
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))

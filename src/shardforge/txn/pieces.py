@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypeVar
 from shardforge.ports import Blocking
 from shardforge.shard.command import Outcome, Piece
 from shardforge.storage.files import failure
-from shardforge.storage.rocksdb_waits import rate_at
+from shardforge.storage.rocksdb.waits import rate_at
 from shardforge.txn.participant import Participant
 
 T = TypeVar("T")

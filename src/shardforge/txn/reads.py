@@ -22,8 +22,8 @@ from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
-from shardforge.storage.large_values import is_stub
 from shardforge.storage.newest_cache import Entry
+from shardforge.storage.rocksdb.large_values import is_stub
 from shardforge.txn.participant import Participant
 from shardforge.txn.remote_filter import RemoteFilter
 

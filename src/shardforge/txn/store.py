@@ -32,7 +32,7 @@ from shardforge.shard.router import Router
 from shardforge.shard.surroundings import ReplicaOptions
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.attach import begin_here, new_serving_term, recover_commits, unseal
 from shardforge.txn.background import endless
 from shardforge.txn.commit_keys import CommitKeyCollector

@@ -48,7 +48,7 @@ from shardforge.shard.replica import Replica
 from shardforge.shard.sweep import sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Pair
-from shardforge.storage.large_values import is_stub
+from shardforge.storage.rocksdb.large_values import is_stub
 
 ROWS_BYTES_MAX = 1 << 20
 """A scan's answer is sent once it has so many bytes of rows."""

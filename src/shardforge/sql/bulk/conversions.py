@@ -6,7 +6,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge.sql.bulk.convertible import WIDENED
-from shardforge.storage.rowblocks import Column, width_of
+from shardforge.storage.rows.rowblocks import Column, width_of
 
 
 def converted(column: Column, old: int, new: int) -> Column:

@@ -19,7 +19,7 @@ from shardforge.sql.bulk.lines import Lines, Numbers
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Portion, Reading
 from shardforge.sql.bulk.terms import TermMaker, maker_of
 from shardforge.sql.bulk.texts import DoubtError
-from shardforge.storage.rowblocks import BlockWriter, Column, Mask, no_rows
+from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
 PORTION_ROWS: Final = 500
 """So many rows a session writes between two pauses: some milliseconds."""

@@ -20,8 +20,8 @@ from shardforge import keys
 from shardforge.keys import KeyColumn
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.storage.rowblocks import Column, Mask, of_matrix
-from shardforge.storage.valuecodec import fixed, variable
+from shardforge.storage.rows.rowblocks import Column, Mask, of_matrix
+from shardforge.storage.rows.valuecodec import fixed, variable
 from shardforge.storedtypes import kind_of
 
 _WORDS: Final = ("int2", "int4", "int8", "oid", "date", "time", "timestamp")

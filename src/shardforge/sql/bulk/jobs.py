@@ -34,11 +34,11 @@ from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage import mvcc
-from shardforge.storage.engine_copies import Copy, open_copy
-from shardforge.storage.long_scans import pairs_between
-from shardforge.storage.rowblocks import BlockReader, BlockWriter, Column, no_rows, numbered
-from shardforge.storage.versions import Seen as SeenRows
-from shardforge.storage.versions import seen_at
+from shardforge.storage.rocksdb.checkpoints import Copy, open_copy
+from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter, Column, no_rows, numbered
+from shardforge.storage.rows.versions import Seen as SeenRows
+from shardforge.storage.rows.versions import seen_at
+from shardforge.storage.sst.long_scans import pairs_between
 
 RUN_BYTES: Final = 48 << 20
 """So much is gathered, sorted and written at once; sorting takes about three times as much memory."""

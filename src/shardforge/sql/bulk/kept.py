@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from shardforge.sql.bulk.messages import MadeFile
 from shardforge.sql.bulk.runs import Runs
-from shardforge.storage.rowblocks import no_rows
+from shardforge.storage.rows.rowblocks import no_rows
 
 _SCHEMA: Final = pa.schema([("key", pa.binary()), ("value", pa.binary())])
 

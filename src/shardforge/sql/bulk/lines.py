@@ -11,7 +11,7 @@ from shardforge.sql.bulk.texts import DoubtError, TextReader
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
-from shardforge.storage.rowblocks import Column, constant, numbered
+from shardforge.storage.rows.rowblocks import Column, constant, numbered
 
 _END_MARKER: Final = b"\n\\.\n"
 LINE_BYTES_MAX: Final = 16 << 20

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from shardforge.sql.bulk.texts import DoubtError
-from shardforge.storage.rowblocks import Column, width_of
+from shardforge.storage.rows.rowblocks import Column, width_of
 
 
 class NumberLine:

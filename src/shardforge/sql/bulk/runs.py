@@ -17,10 +17,10 @@ import pyarrow.compute as pc
 
 from shardforge.sql.bulk.messages import MadeFile
 from shardforge.sql.bulk.seen import SeenKeys
-from shardforge.storage.even_tables import write_even
-from shardforge.storage.key_order import order_of
-from shardforge.storage.rowblocks import Mask
-from shardforge.storage.sorted_files import TableWriter, plain_pairs
+from shardforge.storage.rows.key_order import order_of
+from shardforge.storage.rows.rowblocks import Mask
+from shardforge.storage.sst.even_tables import write_even
+from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
 PAIRS_AT_ONCE: Final = 1 << 13
 FILE_BYTES_MAX: Final = 32 << 20

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge.sql.bulk.messages import Seen, Twice
-from shardforge.storage.rowblocks import Mask
+from shardforge.storage.rows.rowblocks import Mask
 
 HASHES_AT_ONCE: Final = 1 << 23
 """So many hashes are sorted in memory."""

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class
-from shardforge.storage.rowblocks import Column, Mask, no_rows
+from shardforge.storage.rows.rowblocks import Column, Mask, no_rows
 
 
 class TermMaker:

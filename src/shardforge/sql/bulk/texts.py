@@ -25,8 +25,8 @@ from shardforge.sql.catalog.descriptors import Column as TableColumn
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import precision_and_scale
 from shardforge.sql.types.registry import coercion, input_function
-from shardforge.storage.rowblocks import Column, width_of
-from shardforge.storage.valuecodec import filler, fixed, variable
+from shardforge.storage.rows.rowblocks import Column, width_of
+from shardforge.storage.rows.valuecodec import filler, fixed, variable
 
 _DAYS_TO_2000: Final = 10_957
 _MICROS_TO_2000: Final = 946_684_800_000_000

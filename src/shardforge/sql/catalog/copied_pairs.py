@@ -17,7 +17,7 @@ from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storedtypes import RECORD_OIDS, kind_of
 
 

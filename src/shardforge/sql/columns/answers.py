@@ -74,7 +74,7 @@ def _column(batch: pa.RecordBatch, answer: Answer) -> Iterable[Any]:
 def _plain(values: pa.Array, type_oid: int, typmod: int = -1) -> Iterable[Any]:
     import pyarrow as pa
 
-    from shardforge.storage.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
+    from shardforge.storage.rows.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
 
     if type_oid == oids.DATE:
         return _shifted(values.cast(pa.int32()).to_pylist(), DAYS_TO_2000)

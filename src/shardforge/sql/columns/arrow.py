@@ -19,7 +19,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.types.values import Array
-from shardforge.storage.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
+from shardforge.storage.rows.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
 from shardforge.storedtypes import ENUM_OIDS, element_of
 
 Writer = Callable[[Sequence[Any]], pa.Array]

@@ -352,7 +352,7 @@ class ColumnarCopy:
         """
         import duckdb
 
-        from shardforge.storage.rowcolumns import OutOfRangeError
+        from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
         absent = self._absent.setdefault(number_of(copy.table), set())
         if isinstance(error, OutOfRangeError):
@@ -442,7 +442,7 @@ def _load_libraries() -> None:
     import duckdb  # noqa: F401
     import pyarrow as pa  # noqa: F401
 
-    import shardforge.storage.rowcolumns  # noqa: F401
+    import shardforge.storage.rows.rowcolumns  # noqa: F401
 
 
 def _connect(directory: Path | None, config: ColumnsConfig) -> duckdb.DuckDBPyConnection:

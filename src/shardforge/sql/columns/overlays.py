@@ -96,7 +96,7 @@ async def overlay_of(
 
     Raises NotCopiedError.
     """
-    from shardforge.storage.rowcolumns import OutOfRangeError
+    from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
     snapshot = await transaction.read_timestamp()
     keys = copy.recent.after(snapshot) if position > snapshot else set()

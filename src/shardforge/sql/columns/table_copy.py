@@ -37,7 +37,7 @@ class TableCopy:
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
         self.asked_at = 0.0
-        from shardforge.storage.rowcolumns import RowColumns  # see `ColumnarCopy.load_libraries`
+        from shardforge.storage.rows.rowcolumns import RowColumns  # see `ColumnarCopy.load_libraries`
 
         self.reader = RowColumns(table.layouts, list(self.columns), missing_values(table))
         self._key_reader = RowColumns(table.layouts, self.key, missing_values(table))

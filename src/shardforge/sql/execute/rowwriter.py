@@ -26,7 +26,7 @@ from shardforge.sql.functions.collators import index_key
 from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid, tid_of
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 
 
 class Entry(NamedTuple):

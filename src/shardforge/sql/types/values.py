@@ -19,7 +19,7 @@ from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import ROWS, each
 from shardforge.sql.types.json_windows import decoded
 from shardforge.sql.types.long_trees import is_long, object_of
-from shardforge.storage import valuecodec
+from shardforge.storage.rows import valuecodec
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 

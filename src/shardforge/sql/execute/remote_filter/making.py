@@ -31,8 +31,8 @@ from shardforge.sql.execute.remote_filter.terms import (
 )
 from shardforge.sql.execute.rowwriter import stored_positions
 from shardforge.sql.types.values import Array
-from shardforge.storage.rowcodec import RowCodec
-from shardforge.storage.valuecodec import fixed, variable
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storage.rows.valuecodec import fixed, variable
 
 ITEMS_MAX: Final = 4_096
 """Elements of a list; a longer one is not sent."""

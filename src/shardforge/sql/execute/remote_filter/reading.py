@@ -20,7 +20,7 @@ from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
 from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, Place, RemoteFilter, Term
 from shardforge.sql.pgdata import proc_by_oid
-from shardforge.storage.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec
 
 REMOTE_FILTERS_KEPT: Final = 64
 """A scan asks page by page with the same remote filter."""

@@ -10,8 +10,8 @@ import rocksdict
 from shardforge.errors import StorageError
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError
-from shardforge.storage.engine_folders import without_anchors
 from shardforge.storage.files import NoSpaceError
+from shardforge.storage.rocksdb.engine_folders import without_anchors
 
 _UNREADABLE: Final = re.compile(
     r"(pread|read|reading).*(Input/output error|Structure needs cleaning|Bad message|No such file)", re.DOTALL

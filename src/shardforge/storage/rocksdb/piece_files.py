@@ -24,7 +24,7 @@ from google_crc32c import value as crc32c
 
 from shardforge.storage.engine import Pair
 from shardforge.storage.files import OsFiles
-from shardforge.storage.large_values import MARK, MissingPieceError, is_stub, stub_of
+from shardforge.storage.rocksdb.large_values import MARK, MissingPieceError, is_stub, stub_of
 
 PIECES: Final = b"f"
 PIECES_END: Final = b"g"

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from shardforge.storage.large_values import key_of_piece, owner, pieces_span
-from shardforge.storage.rocksdb_options import until
-from shardforge.storage.sorted_files import BLOCK_SIZE
+from shardforge.storage.rocksdb.large_values import key_of_piece, owner, pieces_span
+from shardforge.storage.rocksdb.options import until
+from shardforge.storage.sst.writer import BLOCK_SIZE
 
 SLICES: Final = 512
 BYTES_MIN: Final = 8 * BLOCK_SIZE
@@ -69,7 +69,9 @@ class FileSizes:
 
     def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes) -> list[tuple[bytes, int]]:
         """A key at the end of each block that may have keys of the span, and the block's bytes."""
-        from shardforge.storage.tables import Table  # it loads pyarrow, which a node with small shards does not need
+        from shardforge.storage.sst.reader import (
+            Table,  # it loads pyarrow, which a node with small shards does not need
+        )
 
         try:
             return Table(self._folder / file["name"].lstrip("/")).block_sizes(start, end)

@@ -8,8 +8,8 @@ from typing import Any, Final
 import rocksdict
 
 from shardforge.storage.engine import Compression
-from shardforge.storage.sorted_files import table_options
 from shardforge.storage.space import COMPACTED_FILES
+from shardforge.storage.sst.writer import table_options
 
 _MEGABYTE: Final = 1 << 20
 OPEN_FILES_MAX: Final = 256
@@ -79,7 +79,7 @@ def options_of(
     options.set_max_bytes_for_level_base(_FIRST_LEVEL_FILES * file_size)
     options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
     options.set_manifest_preallocation_size(_MANIFEST_AHEAD)
-    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rocksdb_waits`.
+    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rocksdb.waits`.
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)

@@ -10,8 +10,8 @@ import rocksdict
 
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check, reading
-from shardforge.storage.rocksdb_errors import is_about_list
-from shardforge.storage.rocksdb_options import OPEN_FILES_MAX, until
+from shardforge.storage.rocksdb.errors import is_about_list
+from shardforge.storage.rocksdb.options import OPEN_FILES_MAX, until
 
 
 class FileChecks:

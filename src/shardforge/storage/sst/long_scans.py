@@ -14,11 +14,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge.storage.engine import Engine
-from shardforge.storage.engine_copies import CopiedFile, Copy
-from shardforge.storage.key_order import order_of
-from shardforge.storage.pairs import Pairs, UnusualError, pairs_of
-from shardforge.storage.rowblocks import joined_rows
-from shardforge.storage.tables import Table
+from shardforge.storage.rocksdb.checkpoints import CopiedFile, Copy
+from shardforge.storage.rows.key_order import order_of
+from shardforge.storage.rows.rowblocks import joined_rows
+from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_of
+from shardforge.storage.sst.reader import Table
 
 log = logging.getLogger("shardforge.storage")
 

@@ -13,8 +13,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from shardforge.storage.rowcodec import Columns
-from shardforge.storage.valuecodec import fixed, variable
+from shardforge.storage.rows.rowcodec import Columns
+from shardforge.storage.rows.valuecodec import fixed, variable
 from shardforge.storedtypes import kind_of
 
 DAYS_TO_2000: Final = 10_957

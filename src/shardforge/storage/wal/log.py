@@ -5,10 +5,10 @@ everything up to its call durable with one write and one fdatasync, and belongs 
 same and waits, for the fdatasync alone where the write is a small one. One of them at a time; the others may be called
 meanwhile and go with the next one.
 
-    wal/0000000000000001.log ...     segments; see `wal_format`
+    wal/0000000000000001.log ...     segments; see `wal.format`
     wal/mark                         the durable end, rewritten in place after each fdatasync, not synced
 
-Opening replays the files (`wal_recovery`), cuts a torn tail, and writes what lies after the mark anew into a
+Opening replays the files (`wal.recovery`), cuts a torn tail, and writes what lies after the mark anew into a
 synced segment: after a failed fsync the page cache may show what the disk never got.
 After any failed write or sync nothing is retried: the log refuses further use until it is opened again. A full disk is
 no failure: room is taken before anything is written, and what is pending waits for the next call.
@@ -29,7 +29,7 @@ from shardforge.ports import Blocking
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError, unreadable
 from shardforge.storage.files import Files, NoSpaceError, OsFiles, failure, is_full
-from shardforge.storage.wal_format import (
+from shardforge.storage.wal.format import (
     BASE,
     CUT,
     ENTRY,
@@ -52,8 +52,8 @@ from shardforge.storage.wal_format import (
     unpack_entry,
     unpack_record,
 )
-from shardforge.storage.wal_index import LogIndex, Place, run_at
-from shardforge.storage.wal_recovery import MARK_NAME, Recovered, recover, segment_name
+from shardforge.storage.wal.index import LogIndex, Place, run_at
+from shardforge.storage.wal.recovery import MARK_NAME, Recovered, recover, segment_name
 
 SEGMENT_SIZE: Final = 64 << 20
 _RESERVE_SIZE: Final = 1 << 20

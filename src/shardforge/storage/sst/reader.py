@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 from xxhash import xxh3_64_intdigest
 
-from shardforge.storage.pairs import Pairs, UnusualError, pairs_in
+from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_in
 
 FOOTER_BYTES: Final = 53
 TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)

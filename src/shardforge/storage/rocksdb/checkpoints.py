@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from shardforge.storage.engine import Engine
-from shardforge.storage.large_values import STUBS, STUBS_END
 from shardforge.storage.memory import CHECKPOINT_NAME, MemoryEngine
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
-from shardforge.storage.rocksdb_options import files_of
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.large_values import STUBS, STUBS_END
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.options import files_of
 
 _CACHE_BYTES: Final = 8 << 20
 """What is read once needs none, but for the files' indexes."""

@@ -22,15 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
-from shardforge.storage.valuecodec import (
-    Convert,
-    Fixed,
-    Variable,
-    filler,
-    fixed,
-    null_bitmap,
-    variable,
-)
+from shardforge.storage.rows.valuecodec import Convert, Fixed, Variable, filler, fixed, null_bitmap, variable
 
 Columns = Sequence[tuple[int, int]]
 """(column id, type oid) in attribute order."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from shardforge.storage.damage import unreadable
 from shardforge.storage.files import Files, write_whole
-from shardforge.storage.wal_format import (
+from shardforge.storage.wal.format import (
     BASE,
     CUT,
     ENTRY,
@@ -35,7 +35,7 @@ from shardforge.storage.wal_format import (
     unpack_position,
     unpack_record,
 )
-from shardforge.storage.wal_recovery import MARK_NAME, segment_name, segments_in
+from shardforge.storage.wal.recovery import MARK_NAME, segment_name, segments_in
 
 _LENGTH: Final = slice(4, 8)
 """Where a record's frame has the length of its payload."""

@@ -8,8 +8,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.pairs import Pairs
-from shardforge.storage.rowblocks import Rows
+from shardforge.storage.rows.rowblocks import Rows
+from shardforge.storage.sst.pairs import Pairs
 
 _TOP: Final = (1 << 64) - 1
 

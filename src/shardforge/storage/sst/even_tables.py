@@ -19,9 +19,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from shardforge.storage.rowblocks import matrix_of
-from shardforge.storage.sorted_files import BLOCK_SIZE, TableWriter
-from shardforge.storage.tables import CODECS, FOOTER_BYTES, TAIL, XXH3, Table, trailer
+from shardforge.storage.rows.rowblocks import matrix_of
+from shardforge.storage.sst.reader import CODECS, FOOTER_BYTES, TAIL, XXH3, Table, trailer
+from shardforge.storage.sst.writer import BLOCK_SIZE, TableWriter
 
 _PUT: Final = bytes((1, 0, 0, 0, 0, 0, 0, 0))
 _RESTART_ROWS: Final = 16

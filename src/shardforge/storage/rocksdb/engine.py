@@ -31,13 +31,15 @@ import rocksdict
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import DeclinedError, unbroken
-from shardforge.storage import rocksdb_waits
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineClosedError, EngineError, Pair, Write
-from shardforge.storage.engine_folders import new_anchor, remove_anchor
 from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
-from shardforge.storage.large_values import (
+from shardforge.storage.rocksdb import waits
+from shardforge.storage.rocksdb.checks import FileChecks
+from shardforge.storage.rocksdb.engine_folders import new_anchor, remove_anchor
+from shardforge.storage.rocksdb.errors import failure
+from shardforge.storage.rocksdb.large_values import (
     AHEAD,
     AHEAD_END,
     STUB_BYTES,
@@ -52,16 +54,14 @@ from shardforge.storage.large_values import (
     resolved,
     stub_in_steps,
 )
-from shardforge.storage.piece_files import PIECES, PIECES_END, PieceFiles, PieceReader
-from shardforge.storage.rocksdb_checks import FileChecks
-from shardforge.storage.rocksdb_errors import failure
-from shardforge.storage.rocksdb_memory import ROOMY, SharedMemory
-from shardforge.storage.rocksdb_options import PROPERTIES, options_of, until
-from shardforge.storage.rocksdb_sizes import FileSizes
-from shardforge.storage.rocksdb_snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
-from shardforge.storage.rocksdb_sparse import SparseScans
-from shardforge.storage.sorted_files import link_file, link_table
+from shardforge.storage.rocksdb.memory import ROOMY, SharedMemory
+from shardforge.storage.rocksdb.options import PROPERTIES, options_of, until
+from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END, PieceFiles, PieceReader
+from shardforge.storage.rocksdb.sizes import FileSizes
+from shardforge.storage.rocksdb.snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
+from shardforge.storage.rocksdb.sparse import SparseScans
 from shardforge.storage.space import file_size, measure
+from shardforge.storage.sst.writer import link_file, link_table
 
 _REMOVED_MAX: Final = 16
 """A kept iterator walks over so many removed keys: more cost as much as another iterator."""
@@ -434,11 +434,11 @@ class RocksEngine:
         errors = self._database.property_int_value("rocksdb.background-errors") or 0
         if errors != self._errors:  # also of one that is stopped, which it may stay for ever
             try:
-                rocksdb_waits.try_writing(self._database)
+                waits.try_writing(self._database)
             except Exception as error:
                 raise self._failure(error, "write data") from error
             self._errors = errors
-        return rocksdb_waits.write_rate(self._database)
+        return waits.write_rate(self._database)
 
     def memtable_bytes(self) -> int:
         """What a flush begun now would write."""
@@ -458,7 +458,7 @@ class RocksEngine:
 
     def begin_flush(self) -> None:
         """Have what is in memory written behind the caller's back."""
-        rocksdb_waits.begin_flush(self._database)
+        waits.begin_flush(self._database)
 
     def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
         """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
@@ -541,7 +541,7 @@ class RocksEngine:
     def retire(self) -> None:
         """Change no file any more, so that another engine can open the folder. Reads go on. Blocks."""
         if not self._retired:
-            rocksdb_waits.stop_background(self._database)
+            waits.stop_background(self._database)
             for file in self._database.live_files():  # it can read only the files that it has open
                 self.iterator(self._brief).seek(file["start_key"])
             self._retired = True
@@ -588,5 +588,5 @@ class RocksEngine:
         self._get = _closed_get
         self._cursors = []
         self._shared.remove(self)
-        rocksdb_waits.close(self._database)
+        waits.close(self._database)
         remove_anchor(self._anchor)

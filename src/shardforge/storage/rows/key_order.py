@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.rowblocks import matrix_of
+from shardforge.storage.rows.rowblocks import matrix_of
 
 WORDS_MAX: Final = 3
 """Keys that differ in more bytes are compared as they are."""

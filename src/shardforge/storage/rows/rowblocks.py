@@ -15,8 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.rowcodec import Columns
-from shardforge.storage.valuecodec import filler, fixed, variable
+from shardforge.storage.rows.rowcodec import Columns
+from shardforge.storage.rows.valuecodec import filler, fixed, variable
 
 _NUMPY: Final = {
     "?": "?",

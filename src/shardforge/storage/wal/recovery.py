@@ -20,7 +20,7 @@ from typing import Final
 
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import Files
-from shardforge.storage.wal_format import (
+from shardforge.storage.wal.format import (
     BASE,
     CUT,
     ENTRY,
@@ -40,7 +40,7 @@ from shardforge.storage.wal_format import (
     unpack_mark,
     unpack_position,
 )
-from shardforge.storage.wal_index import LogIndex, Place
+from shardforge.storage.wal.index import LogIndex, Place
 
 MARK_NAME: Final = "mark"
 _SEGMENT_NAME: Final = re.compile(r"[0-9]{16}\.log")

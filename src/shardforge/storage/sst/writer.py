@@ -16,9 +16,9 @@ from typing import Final
 
 import rocksdict
 
-from shardforge.storage import rocksdb_waits
 from shardforge.storage.engine import Pair
 from shardforge.storage.files import sync_whole
+from shardforge.storage.rocksdb import waits
 
 _PLAIN: Final = b"shardforge pairs"
 """What a file of plain pairs begins with."""
@@ -85,7 +85,7 @@ def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes])
         _write_table(path, pieces)
         with path.open("rb") as file:
             sync_whole(file.fileno())  # RocksDB would, with the interpreter held
-        rocksdb_waits.link(database, path)
+        waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)
 
@@ -99,7 +99,7 @@ def link_file(database: rocksdict.Rdict, folder: Path, file: Path) -> bool:
     path.unlink(missing_ok=True)
     path.hardlink_to(file)
     try:
-        rocksdb_waits.link(database, path)
+        waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)
     return True

@@ -14,7 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.rowblocks import Mask, Rows, binary, of_matrix, rows_of
+from shardforge.storage.rows.rowblocks import Mask, Rows, binary, of_matrix, rows_of
 
 _KEY_BYTES_MAX: Final = 512
 _PADDING: Final = _KEY_BYTES_MAX + 8

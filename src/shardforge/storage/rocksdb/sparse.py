@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from shardforge.scheduler.yielding import breathe
 from shardforge.storage.engine import Pair
-from shardforge.storage.rocksdb_options import until
+from shardforge.storage.rocksdb.options import until
 
 REMOVED_MAX: Final = 512
 _GAVE_UP: Final = "Too many internal keys skipped"

@@ -7,12 +7,12 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.large_values import is_stub
-from shardforge.storage.piece_files import PieceReader
-from shardforge.storage.rocksdb_options import until
+from shardforge.storage.rocksdb.large_values import is_stub
+from shardforge.storage.rocksdb.options import until
+from shardforge.storage.rocksdb.piece_files import PieceReader
 
 if TYPE_CHECKING:
-    from shardforge.storage.rocksdb import RocksEngine
+    from shardforge.storage.rocksdb.engine import RocksEngine
 
 CHUNK_MIN: Final = 2
 CHUNK_MAX: Final = 512

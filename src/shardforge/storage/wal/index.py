@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from shardforge.storage.wal_format import HardState
+from shardforge.storage.wal.format import HardState
 
 READ_SIZE: Final = 1 << 20
 

@@ -11,7 +11,7 @@ import rocksdict
 from shardforge.storage.engine import EngineClosedError
 
 if TYPE_CHECKING:
-    from shardforge.storage.rocksdb import RocksEngine
+    from shardforge.storage.rocksdb.engine import RocksEngine
 
 ROOMY: Final = 16
 """While the disk has no room for them, memtables may take so many times their memory."""

@@ -1,0 +1,1 @@
+"""Rows and their versions as bytes and as columns."""

@@ -1,0 +1,1 @@
+"""RocksDB's sorted files, read and written in bulk."""
