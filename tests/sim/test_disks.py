@@ -14,10 +14,10 @@ import pytest
 
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import MemoryFiles
+from shardforge.shard.full_disk import Room
 from shardforge.shard.host import Host
 from shardforge.shard.log import ShardLog
-from shardforge.shard.repair import Repair
-from shardforge.shard.room import Room
+from shardforge.shard.repair.online import Repair
 from shardforge.sim import faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads import WORKLOADS

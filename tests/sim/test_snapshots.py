@@ -12,8 +12,8 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard import fetch
-from shardforge.shard.fetch import Fetch
+from shardforge.shard.snapshot import fetch
+from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine

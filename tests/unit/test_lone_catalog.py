@@ -13,7 +13,7 @@ from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD
 from shardforge.node import Node
-from shardforge.shard.catalog_copy import NAME, index_of, read_copy, write_copy
+from shardforge.shard.repair.catalog_copy import NAME, index_of, read_copy, write_copy
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import OsFiles

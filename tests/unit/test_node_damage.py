@@ -20,7 +20,7 @@ def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
     """Leaders change only if somebody wants that, however busy the machine is."""
     with (
         patch("tests.unit.test_node_serving_terms.FAST", CALM),
-        patch("shardforge.shard.repair.SECONDS_MAX", 60.0),
+        patch("shardforge.shard.repair.online.SECONDS_MAX", 60.0),
         patch("shardforge.txn.participant.REPLACED_SECONDS", 60.0),
     ):
         on_three(test)

@@ -19,7 +19,7 @@ from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.command import Commit, encode
 from shardforge.shard.consensus import encode_membership, found, membership_of
 from shardforge.shard.log import MemoryLog
-from shardforge.shard.survivor import extent_of, go_on_alone
+from shardforge.shard.repair.survivor import extent_of, go_on_alone
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine

@@ -10,9 +10,9 @@ import pytest
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.fetch import Fetch
-from shardforge.shard.pace import Pace
-from shardforge.shard.snapshot import decode_pull, pack_piece
+from shardforge.shard.snapshot.fetch import Fetch
+from shardforge.shard.snapshot.rate_limit import Pace
+from shardforge.shard.snapshot.transfer import decode_pull, pack_piece
 from shardforge.storage.memory import MemoryEngine
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import ShardId
 from shardforge.shard.command import Ingest, Piece, encode
 from shardforge.shard.consensus import FIRST
-from shardforge.shard.remains import drop_torn_files
+from shardforge.shard.repair.salvage import drop_torn_files
 from shardforge.shard.replica import Replica
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine

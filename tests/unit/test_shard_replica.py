@@ -19,7 +19,6 @@ from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.node.reports import report_of
-from shardforge.shard import reopening
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards
 from shardforge.shard.command import (
@@ -41,6 +40,7 @@ from shardforge.shard.descriptor import ShardDescriptor, Span, check_tiling, ini
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.log import MemoryLog
 from shardforge.shard.pending import Pending, PendingCommit
+from shardforge.shard.repair import reopen as reopening
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError

@@ -9,10 +9,10 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard import fetch
 from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.pace import Pace
-from shardforge.shard.snapshot import IDLE_SECONDS, PULLED_SECONDS, Pins, decode_pull, unpack_piece
+from shardforge.shard.snapshot import fetch
+from shardforge.shard.snapshot.rate_limit import Pace
+from shardforge.shard.snapshot.transfer import IDLE_SECONDS, PULLED_SECONDS, Pins, decode_pull, unpack_piece
 from shardforge.storage.memory import MemoryEngine
 from tests.inline import Inline
 

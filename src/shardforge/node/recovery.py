@@ -29,7 +29,7 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import metadata_of
 from shardforge.shard.log import ShardLog
-from shardforge.shard.survivor import Extent, extent_of, go_on_alone
+from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory

@@ -19,12 +19,12 @@ from msgspec.structs import replace
 
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.shard.catalog_copy import NAME as COPY_NAME
-from shardforge.shard.catalog_copy import index_of, write_copy
 from shardforge.shard.command import KeyValue, applied_of
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.log import MemoryLog, ShardLog
-from shardforge.shard.remains import open_remains
+from shardforge.shard.repair.catalog_copy import NAME as COPY_NAME
+from shardforge.shard.repair.catalog_copy import index_of, write_copy
+from shardforge.shard.repair.salvage import open_remains
 from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError

@@ -13,9 +13,9 @@ from functools import partial
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
 from shardforge.shard.consensus import FIRST
+from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.room import lacks_room
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError

@@ -20,18 +20,18 @@ from shardforge.shard.consensus import FIRST
 from shardforge.shard.counters import SnapshotCounters
 from shardforge.shard.decisions import Decisions
 from shardforge.shard.descriptor import ShardDescriptor, tiles
-from shardforge.shard.fetch import Fetch
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
-from shardforge.shard.pace import Pace
 from shardforge.shard.peers import Outbox, decode_frame
-from shardforge.shard.remains import read_everything
-from shardforge.shard.reopening import Reopening
+from shardforge.shard.repair.reopen import Reopening
+from shardforge.shard.repair.salvage import read_everything
+from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
 from shardforge.shard.rest import Rest
-from shardforge.shard.scrub import Scrub
+from shardforge.shard.snapshot.fetch import Fetch
+from shardforge.shard.snapshot.rate_limit import Pace
+from shardforge.shard.snapshot.service import States
 from shardforge.shard.space import NodeSpace
-from shardforge.shard.states import States
 from shardforge.shard.surroundings import LogCounters, ReplicaOptions, Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError

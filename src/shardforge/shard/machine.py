@@ -20,9 +20,9 @@ from shardforge.shard.command import NOTHING_APPLIED, Command, Outcome, applied_
 from shardforge.shard.description import described, is_sealed
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
+from shardforge.shard.full_disk import Room
 from shardforge.shard.log import ShardLog
-from shardforge.shard.room import Room
-from shardforge.shard.snapshot import Pins
+from shardforge.shard.snapshot.transfer import Pins
 from shardforge.shard.surroundings import Surroundings
 from shardforge.shard.weights import assembles
 from shardforge.storage import mvcc

@@ -29,7 +29,7 @@ from shardforge.shard.consensus import (
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.machine import Opened, StateMachine
-from shardforge.shard.staging import Staging
+from shardforge.shard.snapshot.staging import Staging
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 

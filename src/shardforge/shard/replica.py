@@ -41,18 +41,18 @@ from shardforge.shard.command import (
     is_split,
     may_ingest,
 )
+from shardforge.shard.compaction import Tidying
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles, fork
 from shardforge.shard.flushing import Flushing
+from shardforge.shard.full_disk import lacks_room, stores_values
 from shardforge.shard.machine import STEP_BYTES, Opened
 from shardforge.shard.member import GroupMember
 from shardforge.shard.past_outcomes import outcomes_of
 from shardforge.shard.proposals import Done, Proposal, Proposals, Proposed
-from shardforge.shard.repair import Repair
-from shardforge.shard.room import lacks_room, stores_values
+from shardforge.shard.repair.online import Repair
 from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
-from shardforge.shard.tidying import Tidying
 from shardforge.shard.weights import piece_bytes
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError

@@ -10,9 +10,9 @@ from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.consensus import Timing
 from shardforge.shard.decisions import Decisions
-from shardforge.shard.fetch import Fetch
 from shardforge.shard.peers import Outbox
-from shardforge.shard.snapshot import PIECE_BYTES
+from shardforge.shard.snapshot.fetch import Fetch
+from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.space import NodeSpace
 from shardforge.storage.newest_cache import CacheMemory
 

@@ -1,7 +1,7 @@
 """A catalog of which definitions are lost: what is left, made whole enough to be read, and what is missing by name.
 
-A lone node comes to this when its catalog's files and their copy are damaged in the same place (`shard.remains`). What
-names of databases and schemas are left is told by the rows that keep names unique.
+A lone node comes to this when its catalog's files and their copy are damaged in the same place
+(`shard.repair.salvage`). What names of databases and schemas are left is told by the rows that keep names unique.
 PURE.
 """
 

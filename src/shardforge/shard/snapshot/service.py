@@ -9,7 +9,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
 from shardforge.shard.counters import SnapshotCounters
 from shardforge.shard.replica import Replica
-from shardforge.shard.snapshot import METHOD, PRESENT, decode_pull
+from shardforge.shard.snapshot.transfer import METHOD, PRESENT, decode_pull
 
 
 class States:

@@ -13,8 +13,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.messages import Message, Snapshot
-from shardforge.shard.fetch import Fetch
 from shardforge.shard.files import ShardFiles
+from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.storage.engine import Engine
 
 log = logging.getLogger("shardforge.shard")

@@ -2,7 +2,7 @@
 
     damaged           what is done                                                              what is lost
     RocksDB's files   if the log has all entries from the first on, they are applied again      nothing
-    the catalog's     otherwise they are made anew of their copy, see `catalog_remains`         nothing
+    the catalog's     otherwise they are made anew of their copy, see `repair.catalog_salvage`         nothing
     its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
     a data file       otherwise the others are read, and what asks for that one fails           its rows
     the log           entries that cannot be read become entries without effect                 their commits
@@ -23,8 +23,6 @@ import msgspec
 
 from shardforge.ids import META_SHARD, NodeId, Timestamp
 from shardforge.raft.messages import EntryKind
-from shardforge.shard.catalog_copy import END, START
-from shardforge.shard.catalog_remains import MakeEngine, catalog_anew, put_own_records
 from shardforge.shard.command import (
     WINDOW_ANCHOR,
     Applied,
@@ -46,7 +44,9 @@ from shardforge.shard.consensus import FIRST, found, membership_of
 from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.log import Entry, ShardLog
-from shardforge.shard.survivor import go_on_alone
+from shardforge.shard.repair.catalog_copy import END, START
+from shardforge.shard.repair.catalog_salvage import MakeEngine, catalog_anew, put_own_records
+from shardforge.shard.repair.survivor import go_on_alone
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline

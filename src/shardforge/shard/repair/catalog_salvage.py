@@ -12,12 +12,12 @@ from typing import TypeAlias
 
 from shardforge.ids import NodeId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.catalog_copy import END, START, CatalogCopy, read_copy
 from shardforge.shard.command import Applied, applied_of, encode_applied
 from shardforge.shard.consensus import encode_membership
 from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.log import ShardLog
+from shardforge.shard.repair.catalog_copy import END, START, CatalogCopy, read_copy
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine

@@ -17,8 +17,8 @@ from functools import partial
 from typing import Final
 
 from shardforge.errors import DatabaseError
+from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.room import lacks_room
 from shardforge.shard.surroundings import Surroundings
 
 AGAIN_SECONDS: Final = 1.0

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import StorageError
 from shardforge.shard.command import applied_of
-from shardforge.shard.snapshot import pack_piece, unpack_piece
+from shardforge.shard.snapshot.transfer import pack_piece, unpack_piece
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.files import Files

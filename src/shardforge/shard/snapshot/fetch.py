@@ -8,8 +8,8 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.pace import Pace
-from shardforge.shard.snapshot import METHOD, PRESENT, Pull, encode_pull, unpack_piece
+from shardforge.shard.snapshot.rate_limit import Pace
+from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, encode_pull, unpack_piece
 from shardforge.storage.engine import Engine
 
 TIMEOUT_SECONDS = 5.0

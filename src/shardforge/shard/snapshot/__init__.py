@@ -1,0 +1,1 @@
+"""The transfer of a replica's state to another node."""
