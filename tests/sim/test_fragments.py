@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.shard.command import Outcome
 from shardforge.sim.run import simulate
-from shardforge.txn import fragments
-from shardforge.txn.fragments import Fragments
+from shardforge.txn.bulk import fragments
+from shardforge.txn.bulk.fragments import Fragments
 from tests.sim.seeds import assert_noticed
 
 

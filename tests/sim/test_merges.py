@@ -16,7 +16,7 @@ import pytest
 from shardforge.shard.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
-from shardforge.txn import merging
+from shardforge.txn.shards import merge
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10
@@ -81,13 +81,13 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[An
         "append",
         445,
         ("split", "merge"),
-        [patch.object(merging, "drained", _at_once), patch.dict(COMMANDS, {Seal: _applied})],
+        [patch.object(merge, "drained", _at_once), patch.dict(COMMANDS, {Seal: _applied})],
     ),
     "a version less is copied": (
         "bank",
         1,
         ("split", "merge"),
-        [patch.object(merging, "chunks", lambda pairs: [pairs[1:]])],
+        [patch.object(merge, "chunks", lambda pairs: [pairs[1:]])],
     ),
 }
 

@@ -19,7 +19,7 @@ from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import splitting
+from shardforge.txn.shards import split
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10
@@ -74,7 +74,7 @@ MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
         "append",
         23,
         [
-            patch.object(splitting, "drained", _drained_at_once),
+            patch.object(split, "drained", _drained_at_once),
             patch.object(Application, "_holds", lambda *_: True),
         ],
     ),

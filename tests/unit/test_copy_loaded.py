@@ -17,7 +17,8 @@ from shardforge.node.node import Node
 from shardforge.sql.bulk import encoding
 from shardforge.sql.session import copy_bulk
 from shardforge.sql.session.session import Session
-from shardforge.txn import commit, loaded
+from shardforge.txn import commit
+from shardforge.txn.bulk import loaded
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.unit.test_bulk_copy import copied, copying
 from tests.written_files import written_files

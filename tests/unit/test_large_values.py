@@ -22,8 +22,8 @@ from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
+from shardforge.txn.bulk.fragments import FRAGMENT_BYTES
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.fragments import FRAGMENT_BYTES
 from shardforge.txn.participant import Participant
 from shardforge.txn.store import Store, open_store
 

@@ -11,7 +11,7 @@ from shardforge.cluster.plan import History
 from shardforge.errors import QueryError
 from shardforge.ids import ShardId
 from shardforge.sql.session.shard_view import printed
-from shardforge.txn.shardmap import load_rows, sticky_of
+from shardforge.txn.shards.shardmap import load_rows, sticky_of
 from shardforge.txn.store import Store
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.unit.test_node_serving_terms import until

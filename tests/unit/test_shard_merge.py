@@ -33,10 +33,11 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import merging, spans
+from shardforge.txn import spans
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.merging import merge
-from shardforge.txn.shardmap import NOBODY, ShardRow, load_rows, row_of
+from shardforge.txn.shards import merge as merging
+from shardforge.txn.shards.merge import merge
+from shardforge.txn.shards.shardmap import NOBODY, ShardRow, load_rows, row_of
 from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline

@@ -27,7 +27,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.participant import DRAIN_SECONDS
-from shardforge.txn.splitting import participant_of, split
+from shardforge.txn.shards.split import participant_of, split
 from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline

@@ -8,7 +8,7 @@ from shardforge.ids import ShardId
 from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.shardmap import (
+from shardforge.txn.shards.shardmap import (
     ShardRow,
     descriptor_of,
     encode_row,

@@ -12,7 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.storage import mvcc
 from shardforge.txn import resolution
-from shardforge.txn.splitting import drained, loads_paused
+from shardforge.txn.shards.split import drained, loads_paused
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 

@@ -1,6 +1,6 @@
 """The leading node's watch over small neighbours: those that stay small together for a while become one shard.
 
-Runs for one serving term. Which they are `cluster.merging` says, how it is done `txn.merging`.
+Runs for one serving term. Which they are `cluster.merging` says, how it is done `txn.shards.merge`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.node.overview import ShardSight
 from shardforge.ports import Clock
-from shardforge.txn import merging
+from shardforge.txn.shards import merge as merging
 from shardforge.txn.store import Store
 
 log = logging.getLogger("shardforge.cluster")

@@ -27,7 +27,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.txn.closed import Closed, ClosedTimestamps
-from shardforge.txn.shardmap import NOBODY
+from shardforge.txn.shards.shardmap import NOBODY
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last still serves."""

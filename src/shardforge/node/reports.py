@@ -14,7 +14,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.host import Host
 from shardforge.storage.space import Pressure, Space
-from shardforge.txn.shardmap import NOBODY
+from shardforge.txn.shards.shardmap import NOBODY
 
 
 class ShardReport(msgspec.Struct, frozen=True, array_like=True):

@@ -1,8 +1,8 @@
 """Replicas and leaderships on their way: what people ask for, and the leading node's own part in what is handed over.
 
 Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`). When a
-shard comes to be led here, or ceases to be, commits stand still for a moment (`txn.moving`). A transfer between two
-other nodes concerns nobody here. All is forgotten with the serving term.
+shard comes to be led here, or ceases to be, commits stand still for a moment (`txn.shards.leader_change`). A transfer
+between two other nodes concerns nobody here. All is forgotten with the serving term.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
-from shardforge.txn import moving
+from shardforge.txn.shards import leader_change
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
@@ -95,9 +95,9 @@ class ShardMoves:
     async def _carry_out(self, transfer: Transfer) -> None:
         try:
             if transfer.target == self._node:
-                await moving.take_over(self._store, self._clock, transfer.shard)
+                await leader_change.take_over(self._store, self._clock, transfer.shard)
             elif transfer.source == self._node:
-                await moving.hand_off(self._store, self._clock, transfer.shard, transfer.target)
+                await leader_change.hand_off(self._store, self._clock, transfer.shard, transfer.target)
             else:
                 await self._leaders.hand_over(transfer.source, transfer.shard, transfer.target)
         except DatabaseError as error:

@@ -2,9 +2,10 @@
 asked more than `sharding.max_shard_load` for a while, so that its halves can be led by different nodes.
 
 Runs for one serving term, and may end at any step: an id that was given and not used is never given again, and a shard
-that is in the log as split will be. The child is written down with its parent's name before the cut (`txn.shardmap`).
-What the watch knows it learns anew: sizes from the leaders, the place to cut from the keys or from what is asked. A
-shard that is led here is not split for its load: both halves would be led here, and commits in both would cost more.
+that is in the log as split will be. The child is written down with its parent's name before the cut
+(`txn.shards.shardmap`). What the watch knows it learns anew: sizes from the leaders, the place to cut from the keys or
+from what is asked. A shard that is led here is not split for its load: both halves would be led here, and commits in
+both would cost more.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.shard.descriptor import Span
 from shardforge.shard.host import Host
-from shardforge.txn import splitting
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.participant import Participant
-from shardforge.txn.shardmap import ShardRow, row_of
+from shardforge.txn.shards import split as splitting
+from shardforge.txn.shards.shardmap import ShardRow, row_of
 from shardforge.txn.store import Store
 
 ROUND_SECONDS = 2.0

@@ -37,12 +37,12 @@ from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Out
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.weights import fits_one_command, size_of
 from shardforge.storage.damage import DamageError
+from shardforge.txn.bulk.loaded import link, reserve, stage
+from shardforge.txn.bulk.streamed import PIECES_UNDER_WAY, Streamed, keys_of
 from shardforge.txn.commit_part import CommitPart
-from shardforge.txn.loaded import link, reserve, stage
 from shardforge.txn.participant import PLACE_BYTES, Participant
 from shardforge.txn.resolution import Resolution, unresolved_gone
 from shardforge.txn.rows import HeldLock
-from shardforge.txn.streamed import PIECES_UNDER_WAY, Streamed, keys_of
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.validation import validate_reads
 

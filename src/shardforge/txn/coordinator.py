@@ -24,15 +24,15 @@ from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
+from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.commit import CommitProcess
-from shardforge.txn.fences import Fences
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
 from shardforge.txn.reads import read_settled, wait_for
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
+from shardforge.txn.shards.fences import Fences
 from shardforge.txn.snapshots import Snapshots
-from shardforge.txn.streamed import Streamed
 from shardforge.txn.transaction import LOCKS_A_TURN, Transaction
 from shardforge.txn.waits import LockWaits
 from shardforge.txn.writes import WriteMemory

@@ -28,7 +28,7 @@ from shardforge.storage.newest_cache import ABSENT, CacheMemory, Entry, NewestCa
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.locks import LockTable
 from shardforge.txn.participant import Participant
-from shardforge.txn.shardmap import load_rows, sticky_of
+from shardforge.txn.shards.shardmap import load_rows, sticky_of
 
 CACHE_BYTES = 4 << 20
 

@@ -27,7 +27,7 @@ from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import DATA
 from shardforge.storage.rocksdb.memory import SharedMemory
-from shardforge.txn.shardmap import ShardRow, descriptor_of, load_rows
+from shardforge.txn.shards.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
 """A shard of which nothing is known."""

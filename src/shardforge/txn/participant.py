@@ -46,7 +46,7 @@ from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
-from shardforge.txn import fragments
+from shardforge.txn.bulk import fragments
 from shardforge.txn.locks import LockStrength, LockTable
 
 PLACE_BYTES: Final = 11

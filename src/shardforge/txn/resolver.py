@@ -18,7 +18,7 @@ from shardforge.shard.command import (
     Record,
 )
 from shardforge.shard.router import Router
-from shardforge.txn.loaded import link
+from shardforge.txn.bulk.loaded import link
 from shardforge.txn.participant import Participant
 from shardforge.txn.resolution import resolved
 

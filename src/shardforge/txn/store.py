@@ -33,7 +33,6 @@ from shardforge.shard.surroundings import ReplicaOptions
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.rocksdb.memory import SharedMemory
-from shardforge.txn.attach import begin_here, new_serving_term, recover_commits, unseal
 from shardforge.txn.background import endless
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator
@@ -43,12 +42,13 @@ from shardforge.txn.holds import Holds
 from shardforge.txn.lease import Lease
 from shardforge.txn.locks import LockTable
 from shardforge.txn.lost_metadata import make_metadata_anew
-from shardforge.txn.maprows import put_rows
 from shardforge.txn.oracle import OracleService
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import begun
 from shardforge.txn.resolver import Resolver
-from shardforge.txn.shardmap import (
+from shardforge.txn.shards.attach import begin_here, new_serving_term, recover_commits, unseal
+from shardforge.txn.shards.maprows import put_rows
+from shardforge.txn.shards.shardmap import (
     ShardRow,
     born,
     descriptor_of,

@@ -24,8 +24,9 @@ from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
+from shardforge.txn.bulk.loaded import Source
+from shardforge.txn.bulk.streamed import Streamed, load, stream
 from shardforge.txn.conditional_locks import lock_existing, lock_proposed, staying_row
-from shardforge.txn.loaded import Source
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
 from shardforge.txn.reads import (
@@ -38,7 +39,6 @@ from shardforge.txn.reads import (
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 from shardforge.txn.spans import count_spans, scan, scan_spans
-from shardforge.txn.streamed import Streamed, load, stream
 from shardforge.txn.writes import WriteBuffer
 
 if TYPE_CHECKING:

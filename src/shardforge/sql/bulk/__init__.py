@@ -9,5 +9,5 @@
     workers   processes that do it, and the same in place
 
 Whoever has such work (`session.copy_bulk`, `ddl.files`) gives it to a worker, and sends the files that come back
-through the logs of the shards (`txn.ingest`). The event loop does no work a row.
+through the logs of the shards (`txn.bulk.ingest`). The event loop does no work a row.
 """

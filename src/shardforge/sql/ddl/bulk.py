@@ -21,8 +21,8 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import put_locked
 from shardforge.sql.ddl.context import Ddl
+from shardforge.txn.bulk.ingest import ingest
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.ingest import ingest
 from shardforge.txn.internal import transact
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits

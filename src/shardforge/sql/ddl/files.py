@@ -21,10 +21,10 @@ from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.bulk import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.storage.estimation import amount_of, cuts_of_span
+from shardforge.txn.bulk.ingest import moment
+from shardforge.txn.bulk.pieces import RefusedError
 from shardforge.txn.coordinator import Isolation, Transaction
-from shardforge.txn.ingest import moment
 from shardforge.txn.participant import Participant
-from shardforge.txn.pieces import RefusedError
 from shardforge.txn.reads import wait_for
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits

@@ -13,7 +13,7 @@ from shardforge.sql.execute.constraints import unique_violation
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.execute.triggers import INSERT
-from shardforge.txn.loaded import Source
+from shardforge.txn.bulk.loaded import Source
 
 
 class Portion(Protocol):

@@ -34,7 +34,7 @@ from shardforge.sql.execute.point import PointRead, point_read
 from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.execute.triggers import BEGUN
 from shardforge.sql.plan import Plan
-from shardforge.txn.loaded import Source
+from shardforge.txn.bulk.loaded import Source
 
 T = TypeVar("T")
 

@@ -22,8 +22,8 @@ from shardforge.sql.execute.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.nodes import Referenced, TableChange
+from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-from shardforge.txn.loaded import UNREAD
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.key_actions import Incoming

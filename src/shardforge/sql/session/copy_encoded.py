@@ -4,7 +4,7 @@ The transaction writes what the worker has made, and looks after all that it wou
 foreign keys, conditions and triggers. The worker reads the next lines meanwhile.
 
 Where nothing reads the rows before they are committed, the transaction only locks their keys after the first block. The
-worker keeps the rows, and makes files of them when the transaction commits (`txn.loaded`).
+worker keeps the rows, and makes files of them when the transaction commits (`txn.bulk.loaded`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.session.copy_defaults import Numbers
 from shardforge.sql.session.copy_in import CopyIn
-from shardforge.txn.loaded import Source
+from shardforge.txn.bulk.loaded import Source
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session

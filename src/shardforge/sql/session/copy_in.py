@@ -18,7 +18,7 @@ from shardforge.sql.session.copy_format import CopyFormat
 from shardforge.sql.session.copy_lines import LineReader, bad_format
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import coercion, input_function, receive_function
-from shardforge.txn.loaded import Source
+from shardforge.txn.bulk.loaded import Source
 
 BATCH_ROWS = 2000
 BATCH_BYTES = 4 * 1024 * 1024

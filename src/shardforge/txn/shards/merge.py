@@ -28,11 +28,11 @@ from shardforge.shard.command import Absorb, Merge, Outcome, Seal
 from shardforge.shard.weights import chunks, size_of
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
-from shardforge.txn.attach import unseal
 from shardforge.txn.history import pairs_in
 from shardforge.txn.participant import Participant
-from shardforge.txn.shardmap import NOBODY, ShardRow, row_of
-from shardforge.txn.splitting import drained
+from shardforge.txn.shards.attach import unseal
+from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
+from shardforge.txn.shards.split import drained
 from shardforge.txn.store import Store
 
 MERGED_BYTES_MAX = 8 << 20

@@ -23,9 +23,9 @@ from shardforge.ids import Timestamp
 from shardforge.ports import Blocking
 from shardforge.shard.command import Ingest, Outcome
 from shardforge.shard.pending import PendingCommit
+from shardforge.txn.bulk.pieces import RefusedError, SortedFile, remove, send
 from shardforge.txn.coordinator import Coordinator, Isolation
 from shardforge.txn.participant import Participant
-from shardforge.txn.pieces import RefusedError, SortedFile, remove, send
 from shardforge.txn.reads import begun
 
 ATTEMPTS_MAX: Final = 10

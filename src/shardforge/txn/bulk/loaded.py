@@ -21,13 +21,13 @@ from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp, TxnId
 from shardforge.ports import Blocking
 from shardforge.shard.command import Link, Outcome, PrepareFile, file_name
+from shardforge.txn.bulk.pieces import RefusedError, SortedFile, count_of, remove, send
 from shardforge.txn.participant import Participant
-from shardforge.txn.pieces import RefusedError, SortedFile, count_of, remove, send
 from shardforge.txn.timestamps import WINDOW_US
 
 if TYPE_CHECKING:
+    from shardforge.txn.bulk.streamed import Streamed
     from shardforge.txn.coordinator import Coordinator
-    from shardforge.txn.streamed import Streamed
     from shardforge.txn.transaction import Transaction
 
 

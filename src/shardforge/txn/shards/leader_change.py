@@ -12,7 +12,7 @@ from collections.abc import Callable
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Clock
-from shardforge.txn.splitting import drained, participant_of
+from shardforge.txn.shards.split import drained, participant_of
 from shardforge.txn.store import Store
 
 TRANSFER_SECONDS = 2.0

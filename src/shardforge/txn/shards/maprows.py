@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from shardforge.ids import ShardId
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
-from shardforge.txn.shardmap import ShardRow, encode_row, shard_key
+from shardforge.txn.shards.shardmap import ShardRow, encode_row, shard_key
 
 
 async def put_rows(coordinator: Coordinator, rows: Mapping[ShardId, ShardRow | None]) -> None:

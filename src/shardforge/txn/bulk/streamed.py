@@ -29,7 +29,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.command import KeyValue, Outcome, Prepare
 from shardforge.shard.weights import chunks, size_of
-from shardforge.txn.loaded import UNREAD, Source
+from shardforge.txn.bulk.loaded import UNREAD, Source
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import intent_on
 from shardforge.txn.resolution import resolved, unresolved_gone

@@ -1,0 +1,1 @@
+"""Large transactions: streamed intents, loaded files and values in fragments."""

@@ -1,0 +1,1 @@
+"""The map of shards, and how transactions go on while it changes."""
