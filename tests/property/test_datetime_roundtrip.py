@@ -9,7 +9,7 @@ from shardforge.sql.functions.datetime_arithmetic import timestamp_mi, timestamp
 from shardforge.sql.functions.interval_arithmetic import interval_mi, interval_pl
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     END_DATE,

@@ -12,8 +12,8 @@ from shardforge.sql.functions.json_binary import contains
 from shardforge.sql.functions.json_binary_change import concat, strip_nulls
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.json import format_jsonb, ordered_object, parse_json, parse_jsonb
-from shardforge.sql.types.json_text import scan
+from shardforge.sql.types.json.codecs import format_jsonb, ordered_object, parse_json, parse_jsonb
+from shardforge.sql.types.json.text import scan
 from shardforge.sql.types.values import Array, Jsonb
 from tests.golden.calls import Settings
 

@@ -8,7 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from shardforge.errors import QueryError
-from shardforge.sql.types import datetime_text, numeric
+from shardforge.sql.types import numeric
+from shardforge.sql.types.datetime import text as datetime_text
 
 _YEARS = st.sampled_from([0, 1, 1999, 2000, 2024, 9999])
 _FRACTIONS = st.sampled_from(["", ".1", ".123456", ".1234567", ".12345a", ". 12345", ".+12345", ",123456", ".12345٣"])

@@ -19,7 +19,7 @@ from shardforge.sql.functions.registry import implementation
 from shardforge.sql.plan.comparisons import GREATER_EQUAL
 from shardforge.sql.plan.shapes import edge_limits
 from shardforge.sql.types import oids
-from shardforge.sql.types.cube import cube_of
+from shardforge.sql.types.contrib.cube import cube_of
 from shardforge.sql.types.geometry import box_of
 
 NUMBERS = st.one_of(st.integers(-4, 4).map(float), st.floats(-5, 5), st.sampled_from([1e-7, 1e-4, 700.0, -1e9, 1e12]))

@@ -29,7 +29,7 @@ from shardforge.keys import (
     range_prefix,
     shard_key_prefix,
 )
-from shardforge.sql.types.json import ordered_object
+from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
 
 INT64 = st.integers(-(2**63), 2**63 - 1)

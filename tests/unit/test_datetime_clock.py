@@ -11,7 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions import datetime_make as make
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.timezone import timezone_setting
+from shardforge.sql.types.datetime.timezone import timezone_setting
 from tests.golden.calls import Settings, call, context
 
 NOON = 760_017_600_000_000  # 2024-01-31 12:00 UTC

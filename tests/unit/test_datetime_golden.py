@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from shardforge.sql.types import interval_text
 from shardforge.sql.types import registry as types
+from shardforge.sql.types.datetime import interval_text
 from tests.golden.calls import Settings, call, cases, check, type_oid
 
 

@@ -12,7 +12,7 @@ from shardforge.sql.functions import json_binary, json_binary_change, json_build
 from shardforge.sql.functions.aggregates import aggregate
 from shardforge.sql.functions.json_record import Column, record_reader
 from shardforge.sql.types import oids
-from shardforge.sql.types.json import format_jsonb, parse_jsonb
+from shardforge.sql.types.json.codecs import format_jsonb, parse_jsonb
 from shardforge.sql.types.values import Array, Jsonb, Record
 from tests.golden.calls import Settings, context
 

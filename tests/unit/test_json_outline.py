@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardforge.errors import QueryError
-from shardforge.sql.types.json_outline import outline
-from shardforge.sql.types.json_text import Node, scan
+from shardforge.sql.types.json.outline import outline
+from shardforge.sql.types.json.text import Node, scan
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),

@@ -20,9 +20,9 @@ from shardforge.sql.functions import json_binary_change as change
 from shardforge.sql.functions.textsearch_parser import tokens
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.hstore import parse_hstore
-from shardforge.sql.types.json import format_jsonb, parse_json, parse_jsonb
-from shardforge.sql.types.long_trees import LongList, LongObject
+from shardforge.sql.types.contrib.hstore import parse_hstore
+from shardforge.sql.types.json.codecs import format_jsonb, parse_json, parse_jsonb
+from shardforge.sql.types.json.long_trees import LongList, LongObject
 from shardforge.sql.types.values import Array, Jsonb
 from shardforge.storage.rows import valuecodec
 from tests.breaths import Counting

@@ -11,12 +11,13 @@ import pytest
 from shardforge import errors
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.sql.types import json_windows, long_numbers
+from shardforge.sql.types import long_numbers
 from shardforge.sql.types.boolean import parse_bool
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.integers import parse_int4
-from shardforge.sql.types.json import parse_json, parse_tree
-from shardforge.sql.types.json_outline import outline
+from shardforge.sql.types.json import windows
+from shardforge.sql.types.json.codecs import parse_json, parse_tree
+from shardforge.sql.types.json.outline import outline
 from shardforge.sql.types.numeric import parse_numeric
 
 MANY = 1_000_000
@@ -93,9 +94,9 @@ def document(draw, depth=0):
 
 @pytest.mark.parametrize("window", [16, 70])
 def test_windows_read_and_refuse_what_one_call_does(window, monkeypatch):
-    monkeypatch.setattr(json_windows, "AT_ONCE", 0)
-    monkeypatch.setattr(json_windows, "WINDOW", window)
-    monkeypatch.setattr(json_windows, "_UNTRIED", 3)
+    monkeypatch.setattr(windows, "AT_ONCE", 0)
+    monkeypatch.setattr(windows, "WINDOW", window)
+    monkeypatch.setattr(windows, "_UNTRIED", 3)
     decoder, draw = json.JSONDecoder(), random.Random(2)
     for _ in range(3_000):
         text = json.dumps(document(draw), indent=draw.choice([None, 1]), ensure_ascii=draw.random() < 0.5)
@@ -106,9 +107,9 @@ def test_windows_read_and_refuse_what_one_call_does(window, monkeypatch):
             expected = json.loads(text)
         except ValueError:
             with pytest.raises(ValueError):
-                json_windows.decoded(decoder, text)
+                windows.decoded(decoder, text)
         else:
-            assert json_windows.decoded(decoder, text) == expected, text
+            assert windows.decoded(decoder, text) == expected, text
 
 
 def test_a_long_string_of_json_is_passed_over_in_pieces(pacer):

@@ -30,8 +30,9 @@ from shardforge.sql.functions import (
     uuid_ossp,
 )
 from shardforge.sql.session import privilege_functions
-from shardforge.sql.types import cube, ltree, oids, positions, record, tid
+from shardforge.sql.types import oids, positions, record, tid
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.contrib import cube, ltree
 from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.registry import input_function, send_function
 from tests.breaths import Counting

@@ -14,8 +14,10 @@ from shardforge.server import formats
 from shardforge.sql.functions import ltree, pattern, trigrams
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs_named
-from shardforge.sql.types import hstore, jsonpath, ranges, textsearch, tokens
+from shardforge.sql.types import ranges, textsearch, tokens
 from shardforge.sql.types import registry as types
+from shardforge.sql.types.contrib import hstore
+from shardforge.sql.types.json import jsonpath
 from shardforge.sql.types.values import Array, Jsonb
 from tests.breaths import Counting
 from tests.golden.calls import Settings, context

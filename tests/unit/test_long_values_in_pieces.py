@@ -35,9 +35,9 @@ from shardforge.sql.functions import (
 )
 from shardforge.sql.types import array, binary, money, numeric, oids, record
 from shardforge.sql.types.bits import bits_to_bytes, parse_bits
-from shardforge.sql.types.datetime_tokens import tokenize
-from shardforge.sql.types.hstore import format_hstore, hstore_of
-from shardforge.sql.types.json import format_tree, ordered_object
+from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
+from shardforge.sql.types.datetime.tokens import tokenize
+from shardforge.sql.types.json.codecs import format_tree, ordered_object
 from shardforge.sql.types.values import Array
 from tests.breaths import Counting
 from tests.golden.calls import Settings, context

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime_calendar import DATE_INFINITY
+from shardforge.sql.types.datetime.calendar import DATE_INFINITY
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
 

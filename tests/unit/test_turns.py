@@ -21,7 +21,7 @@ from shardforge.scheduler import yielding
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
-from shardforge.sql.types.long_trees import LongList
+from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.values import Jsonb
 from tests.inprocess import run, running_node, session_of
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node

@@ -12,7 +12,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.stored.routines import NAME_LISTS
-from shardforge.sql.types.interval_text import (
+from shardforge.sql.types.datetime.interval_text import (
     FULL_RANGE,
     apply_interval_typmod,
     format_interval,

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from shardforge.errors import QueryError
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.cube import DIMENSIONS_MAX, TOO_MANY, Corner, Cube, cube_of, ranges
+from shardforge.sql.types.contrib.cube import DIMENSIONS_MAX, TOO_MANY, Corner, Cube, cube_of, ranges
 from shardforge.sql.types.values import Array
 
 for _suffix, _compare in ordered():

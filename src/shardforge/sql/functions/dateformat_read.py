@@ -26,7 +26,7 @@ from shardforge.sql.functions.dateformat_template import (
 )
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     END_DATE,
     END_TIMESTAMP,
     MIN_DATE,
@@ -39,8 +39,8 @@ from shardforge.sql.types.datetime_calendar import (
     iso_week_monday,
     month_days,
 )
-from shardforge.sql.types.datetime_text import apply_precision
-from shardforge.sql.types.datetime_tokens import Problem, refusal
+from shardforge.sql.types.datetime.text import apply_precision
+from shardforge.sql.types.datetime.tokens import Problem, refusal
 from shardforge.sql.types.tokens import TokenPattern
 
 _SPACE = " \t\n\r\f\v"

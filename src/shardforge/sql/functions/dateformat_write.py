@@ -22,7 +22,7 @@ from shardforge.sql.functions.dateformat_template import (
 )
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     MONTHS_PER_YEAR,
     USECS_PER_HOUR,
     USECS_PER_MINUTE,
@@ -33,7 +33,7 @@ from shardforge.sql.types.datetime_calendar import (
     julian_of,
     split,
 )
-from shardforge.sql.types.interval_text import truncated
+from shardforge.sql.types.datetime.interval_text import truncated
 from shardforge.sql.types.values import Interval
 
 

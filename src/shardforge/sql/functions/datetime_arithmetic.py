@@ -12,7 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.interval_arithmetic import interval_um, justify_hours
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     END_DATE,
@@ -30,8 +30,8 @@ from shardforge.sql.types.datetime_calendar import (
     is_timestamp_infinite,
     month_days,
 )
-from shardforge.sql.types.interval_text import interval_total
-from shardforge.sql.types.timezone import Zone, session_zone
+from shardforge.sql.types.datetime.interval_text import interval_total
+from shardforge.sql.types.datetime.timezone import Zone, session_zone
 from shardforge.sql.types.values import Interval, TimeTz
 
 

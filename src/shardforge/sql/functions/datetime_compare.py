@@ -13,7 +13,7 @@ from typing import Any
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     TIMESTAMP_END_DATE,
@@ -23,7 +23,7 @@ from shardforge.sql.types.datetime_calendar import (
     USECS_PER_SECOND,
     is_timestamp_infinite,
 )
-from shardforge.sql.types.datetime_text import timetz_sort_key
+from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.values import TimeTz
 
 

@@ -14,7 +14,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.datetime_compare import date_in_zone, moment_of_date, moment_of_local
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     TIMESTAMP_INFINITY,

@@ -16,7 +16,7 @@ from shardforge.sql.functions.datetime_arithmetic import date_to_timestamp, zone
 from shardforge.sql.functions.datetime_units import find_field, not_recognized, not_supported
 from shardforge.sql.functions.numeric import numeric_add, numeric_div
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     MONTHS_PER_YEAR,
     UNIX_EPOCH_DAYS,
     UNIX_EPOCH_USECS,
@@ -32,7 +32,7 @@ from shardforge.sql.types.datetime_calendar import (
     julian_of,
     split,
 )
-from shardforge.sql.types.interval_text import truncated
+from shardforge.sql.types.datetime.interval_text import truncated
 from shardforge.sql.types.values import Interval, TimeTz
 
 Number = Decimal | float

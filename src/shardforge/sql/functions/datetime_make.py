@@ -19,7 +19,7 @@ from shardforge.sql.functions.datetime_arithmetic import (
 )
 from shardforge.sql.functions.datetime_zone import timestamp_zone
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     END_DATE,
     END_TIMESTAMP,
     MIN_DATE,
@@ -31,9 +31,9 @@ from shardforge.sql.types.datetime_calendar import (
     is_valid_julian,
     month_days,
 )
-from shardforge.sql.types.datetime_decode import decode_offset
-from shardforge.sql.types.datetime_text import apply_precision
-from shardforge.sql.types.datetime_tokens import DateTimeError, Problem
+from shardforge.sql.types.datetime.decode import decode_offset
+from shardforge.sql.types.datetime.text import apply_precision
+from shardforge.sql.types.datetime.tokens import DateTimeError, Problem
 from shardforge.sql.types.values import TimeTz
 
 

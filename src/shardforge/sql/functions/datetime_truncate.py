@@ -19,7 +19,7 @@ from shardforge.sql.functions.datetime_arithmetic import (
 from shardforge.sql.functions.datetime_units import find_unit, not_recognized, not_supported
 from shardforge.sql.functions.datetime_zone import find_named_zone
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     MONTHS_PER_YEAR,
     USECS_PER_DAY,
     USECS_PER_HOUR,
@@ -34,8 +34,8 @@ from shardforge.sql.types.datetime_calendar import (
     month_days,
     split,
 )
-from shardforge.sql.types.interval_text import INT64, checked, truncated
-from shardforge.sql.types.timezone import Zone
+from shardforge.sql.types.datetime.interval_text import INT64, checked, truncated
+from shardforge.sql.types.datetime.timezone import Zone
 from shardforge.sql.types.values import Interval
 
 _STEPS = {

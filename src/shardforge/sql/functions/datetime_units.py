@@ -6,8 +6,8 @@ Source: PostgreSQL 15, section 9.9.1 and its unit key words.
 from __future__ import annotations
 
 from shardforge.errors import QueryError
-from shardforge.sql.types.datetime_tokens import WORDS, Word
-from shardforge.sql.types.interval_text import UNITS
+from shardforge.sql.types.datetime.interval_text import UNITS
+from shardforge.sql.types.datetime.tokens import WORDS, Word
 
 _EXTRA = {
     "qtr": "quarter",

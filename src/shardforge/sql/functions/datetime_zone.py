@@ -19,8 +19,8 @@ from shardforge.sql.functions.datetime_arithmetic import (
     zone_of,
 )
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types import timezone as tz
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime import timezone as tz
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     TIMESTAMP_INFINITY,
@@ -30,8 +30,8 @@ from shardforge.sql.types.datetime_calendar import (
     USECS_PER_SECOND,
     is_timestamp_infinite,
 )
-from shardforge.sql.types.datetime_text import apply_precision, apply_timetz_precision
-from shardforge.sql.types.interval_text import format_interval, truncated
+from shardforge.sql.types.datetime.interval_text import format_interval, truncated
+from shardforge.sql.types.datetime.text import apply_precision, apply_timetz_precision
 from shardforge.sql.types.values import Interval, TimeTz
 
 

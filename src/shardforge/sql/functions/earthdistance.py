@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.cube import cube_distance, cube_enlarge
 from shardforge.sql.functions.float_math import degrees, out_of_domain, radians
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.cube import Cube, ranges
+from shardforge.sql.types.contrib.cube import Cube, ranges
 from shardforge.sql.types.geometry import Point
 
 RADIUS: Final = 6378168.0

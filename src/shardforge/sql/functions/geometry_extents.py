@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.sql.functions.geometry import bounds
 from shardforge.sql.types import oids
-from shardforge.sql.types.cube import Cube, ranges
+from shardforge.sql.types.contrib.cube import Cube, ranges
 from shardforge.sql.types.geometry import EPSILON, Box, Circle, Point
 
 Extent = tuple[float, float]

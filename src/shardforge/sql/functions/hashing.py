@@ -19,7 +19,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.functions.json_binary import type_name
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime_calendar import USECS_PER_DAY
+from shardforge.sql.types.datetime.calendar import USECS_PER_DAY
 from shardforge.sql.types.network import network_of
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record

@@ -15,9 +15,9 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
-from shardforge.sql.types.hstore import Hstore, hstore_of
-from shardforge.sql.types.json import quote
-from shardforge.sql.types.long_trees import LongList, list_of, object_of
+from shardforge.sql.types.contrib.hstore import Hstore, hstore_of
+from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.long_trees import LongList, list_of, object_of
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
 from shardforge.sql.types.tokens import TokenPattern

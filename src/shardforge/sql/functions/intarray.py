@@ -14,7 +14,7 @@ from shardforge.scheduler.chunks import frozen, in_a_row, in_order
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.query_int import query_tree
+from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.values import Array
 
 

@@ -11,7 +11,7 @@ import operator
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DAYS_PER_MONTH,
     SECONDS_PER_DAY,
     USECS_PER_DAY,
@@ -19,7 +19,7 @@ from shardforge.sql.types.datetime_calendar import (
     USECS_PER_MINUTE,
     USECS_PER_SECOND,
 )
-from shardforge.sql.types.interval_text import (
+from shardforge.sql.types.datetime.interval_text import (
     INT32,
     INT64,
     apply_interval_typmod,

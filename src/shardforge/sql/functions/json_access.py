@@ -13,9 +13,9 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import breathe
 from shardforge.sql.functions.json_binary import array_index, bad_parameter
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.json import quote
-from shardforge.sql.types.json_outline import outline
-from shardforge.sql.types.json_text import Node, scan
+from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.outline import outline
+from shardforge.sql.types.json.text import Node, scan
 from shardforge.sql.types.values import Array
 
 

@@ -16,8 +16,8 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json_build import json_writer, jsonb_builder, key_text
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.json import ordered_object, quote
-from shardforge.sql.types.long_trees import LongList
+from shardforge.sql.types.json.codecs import ordered_object, quote
+from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.values import Jsonb
 
 

@@ -22,14 +22,10 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import TypeSettings
-from shardforge.sql.types.datetime_text import (
-    format_date,
-    format_timestamp,
-    format_timestamptz,
-)
-from shardforge.sql.types.json import format_jsonb, json_number, ordered_object, parse_tree, quote
-from shardforge.sql.types.long_trees import list_of
-from shardforge.sql.types.timezone import session_zone
+from shardforge.sql.types.datetime.text import format_date, format_timestamp, format_timestamptz
+from shardforge.sql.types.datetime.timezone import session_zone
+from shardforge.sql.types.json.codecs import format_jsonb, json_number, ordered_object, parse_tree, quote
+from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
 
 Writer = Callable[[TypeSettings, Any], str]

@@ -14,8 +14,8 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.jsonpath import JsonPath
-from shardforge.sql.types.long_trees import list_of
+from shardforge.sql.types.json.jsonpath import JsonPath
+from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.values import Jsonb, JsonTree
 
 

@@ -15,7 +15,7 @@ from shardforge.sql.functions.dateformat_read import Reading
 from shardforge.sql.functions.dateformat_template import NodeKind, parse_template
 from shardforge.sql.functions.datetime_arithmetic import zone_of
 from shardforge.sql.functions.datetime_zone import time_timetz
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     USECS_PER_DAY,
     USECS_PER_SECOND,
     date_of_julian,
@@ -23,7 +23,7 @@ from shardforge.sql.types.datetime_calendar import (
     is_valid_julian,
     month_days,
 )
-from shardforge.sql.types.datetime_text import apply_precision
+from shardforge.sql.types.datetime.text import apply_precision
 
 _DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
 _TIME: Final = (

@@ -31,10 +31,10 @@ from shardforge.sql.functions.numeric import (
     numeric_uminus,
 )
 from shardforge.sql.functions.regex import compile_regex
-from shardforge.sql.types.json import json_number
-from shardforge.sql.types.jsonpath import COMPARISONS, LAST_LEVEL, PREDICATES, JsonPath, PathNode
+from shardforge.sql.types.json.codecs import json_number
+from shardforge.sql.types.json.jsonpath import COMPARISONS, LAST_LEVEL, PREDICATES, JsonPath, PathNode
+from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.long_trees import list_of
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.values import JsonTree
 

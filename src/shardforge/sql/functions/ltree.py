@@ -10,7 +10,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.functions.matching import matcher
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.ltree import holds, parse_path, query_pattern, text_query
+from shardforge.sql.types.contrib.ltree import holds, parse_path, query_pattern, text_query
 from shardforge.sql.types.values import Array
 
 

@@ -19,7 +19,7 @@ from shardforge.sql.functions.aggregates import AggregateImplementation, impleme
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.numeric import numeric_sub
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.long_trees import MANY, LongList
+from shardforge.sql.types.json.long_trees import MANY, LongList
 from shardforge.sql.types.ranges import (
     EMPTY,
     EMPTY_FLAG,

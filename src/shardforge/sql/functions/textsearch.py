@@ -27,7 +27,7 @@ from shardforge.sql.functions.textsearch_words import (
     lexemes,
     words,
 )
-from shardforge.sql.types.json_windows import decoded
+from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
     TOKENS_MAX,

@@ -19,8 +19,8 @@ from shardforge.sql.functions.textsearch_dictionaries import found_by
 from shardforge.sql.functions.textsearch_match import holds
 from shardforge.sql.functions.textsearch_parser import tokens
 from shardforge.sql.functions.textsearch_words import Configuration
-from shardforge.sql.types.json import quote
-from shardforge.sql.types.long_trees import LongList, like, object_of
+from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.long_trees import LongList, like, object_of
 from shardforge.sql.types.textsearch import Query, Word, parse_query
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.sql.types.tokens import check_short

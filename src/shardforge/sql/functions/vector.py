@@ -17,7 +17,7 @@ _FUNCTIONS: Final = (
 
 def vector_function(name: str) -> Callable[..., Any]:
     """A function of `vector_math`."""
-    found: Callable[..., Any] = getattr(import_module("shardforge.sql.types.vector_math"), name)
+    found: Callable[..., Any] = getattr(import_module("shardforge.sql.types.contrib.vector_math"), name)
     return found
 
 

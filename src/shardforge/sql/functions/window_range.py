@@ -22,9 +22,9 @@ from shardforge.sql.functions.datetime_compare import moment_of_date
 from shardforge.sql.functions.interval_arithmetic import interval_mi, interval_pl
 from shardforge.sql.functions.numeric import numeric_add, numeric_sub
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime_text import timetz_sort_key
+from shardforge.sql.types.datetime.interval_text import interval_total
+from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.floats import float_sort_key
-from shardforge.sql.types.interval_text import interval_total
 from shardforge.sql.types.numeric import numeric_sort_key
 from shardforge.sql.types.values import Interval, TimeTz
 

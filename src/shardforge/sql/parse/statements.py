@@ -22,8 +22,8 @@ from shardforge.scheduler.yielding import breathe, bury_tree, on_thread
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
-from shardforge.sql.types import json_windows
-from shardforge.sql.types.long_trees import LongList
+from shardforge.sql.types.json import windows
+from shardforge.sql.types.json.long_trees import LongList
 
 Node: TypeAlias = dict[str, Any]
 
@@ -148,7 +148,7 @@ def _sqlstate(message: str) -> str:
 
 def _in_windows(tree: bytes) -> Sequence[_Found]:
     try:
-        found = json_windows.decoded(JSONDecoder(), sliced.decoded(tree))["stmts"]
+        found = windows.decoded(JSONDecoder(), sliced.decoded(tree))["stmts"]
     except RecursionError:
         raise too_deep() from None
     return LongList(_ReadStatement(**statement) for statement in found)

@@ -16,7 +16,7 @@ from shardforge.ids import Timestamp
 from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
 from shardforge.sql.session.introspection import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types import oids
-from shardforge.sql.types.interval_text import parse_interval
+from shardforge.sql.types.datetime.interval_text import parse_interval
 from shardforge.sql.types.registry import input_function
 
 if TYPE_CHECKING:

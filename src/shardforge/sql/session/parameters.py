@@ -21,10 +21,10 @@ from shardforge.sql.routines.extra_checks import checks_in
 from shardforge.sql.session import tuning
 from shardforge.sql.session.search_path import names_in
 from shardforge.sql.session.setting_values import NoSwitchError, switch, typed_value
+from shardforge.sql.types.datetime.interval_text import parse_interval
+from shardforge.sql.types.datetime.timezone import interval_zone_name, timezone_setting
 from shardforge.sql.types.encodings import convertible, encoding_named
-from shardforge.sql.types.interval_text import parse_interval
 from shardforge.sql.types.textsearch_names import CONFIGURATIONS
-from shardforge.sql.types.timezone import interval_zone_name, timezone_setting
 from shardforge.sql.types.tokens import TokenPattern
 
 _TIME_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}

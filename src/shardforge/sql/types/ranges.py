@@ -20,8 +20,8 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen, in_order
 from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
-from shardforge.sql.types.datetime_calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
-from shardforge.sql.types.long_trees import MANY, LongList, list_of
+from shardforge.sql.types.datetime.calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
+from shardforge.sql.types.json.long_trees import MANY, LongList, list_of
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Multirange, Range

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, TypeAlias
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import ROWS, each
-from shardforge.sql.types.json_windows import decoded
-from shardforge.sql.types.long_trees import is_long, object_of
+from shardforge.sql.types.json.long_trees import is_long, object_of
+from shardforge.sql.types.json.windows import decoded
 from shardforge.storage.rows import valuecodec
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"

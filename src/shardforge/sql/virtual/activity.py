@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.relations import Setting, VirtualContext
 from shardforge.sql.functions.system_columns import xid_of
+from shardforge.sql.types.datetime.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.network import client_address
-from shardforge.sql.types.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, rows_of
 

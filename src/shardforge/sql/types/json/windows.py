@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe
+from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.long_trees import LongList
 
 AT_ONCE: Final = 1 << 15
 """A text up to this length needs no windows."""

@@ -11,7 +11,7 @@ import re
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DAYS_PER_MONTH,
     MONTHS_PER_YEAR,
     USECS_PER_DAY,
@@ -20,8 +20,8 @@ from shardforge.sql.types.datetime_calendar import (
     USECS_PER_SECOND,
     round_half_away,
 )
-from shardforge.sql.types.datetime_decode import decode_clock_time
-from shardforge.sql.types.datetime_tokens import (
+from shardforge.sql.types.datetime.decode import decode_clock_time
+from shardforge.sql.types.datetime.tokens import (
     WORDS,
     DateTimeError,
     FieldKind,

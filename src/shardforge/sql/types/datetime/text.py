@@ -1,6 +1,6 @@
 """Text and binary forms of date, time, timetz, timestamp and timestamptz.
 
-Input is as lenient as PostgreSQL's, with a fast way for plain ISO text; `datetime_styles` writes other DateStyles. A
+Input is as lenient as PostgreSQL's, with a fast way for plain ISO text; `datetime.styles` writes other DateStyles. A
 `Settings` supplies the session's zone and date order; words like 'now' also need its optional `transaction_us`.
 Invariant: output(input(x)) reads back as the same value. Source: PostgreSQL 15, section 8.5 and appendix B.1.
 """
@@ -15,7 +15,7 @@ from typing import Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql.types.base import unpacker
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     END_DATE,
@@ -36,10 +36,10 @@ from shardforge.sql.types.datetime_calendar import (
     round_half_away,
     split,
 )
-from shardforge.sql.types.datetime_decode import Clock, Decoded, decode, decode_time, no_clock
-from shardforge.sql.types.datetime_styles import date_text, timestamp_text
-from shardforge.sql.types.datetime_tokens import DateTimeError, refusal, tokenize
-from shardforge.sql.types.timezone import FixedZone, Zone, session_zone
+from shardforge.sql.types.datetime.decode import Clock, Decoded, decode, decode_time, no_clock
+from shardforge.sql.types.datetime.styles import date_text, timestamp_text
+from shardforge.sql.types.datetime.timezone import FixedZone, Zone, session_zone
+from shardforge.sql.types.datetime.tokens import DateTimeError, refusal, tokenize
 from shardforge.sql.types.values import TimeTz
 
 

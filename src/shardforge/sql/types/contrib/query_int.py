@@ -13,7 +13,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, plain
-from shardforge.sql.types.ltree import shown, text_query
+from shardforge.sql.types.contrib.ltree import shown, text_query
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import check_short
 

@@ -12,10 +12,10 @@ from typing import Any, Final
 import numpy as np
 
 from shardforge.errors import QueryError
+from shardforge.sql.types.contrib.vector import DIMENSIONS_MAX, data_error, numbers_of, order_of, vector_of
 from shardforge.sql.types.oids import VECTOR
 from shardforge.sql.types.registry import apply_typmod
 from shardforge.sql.types.values import Array
-from shardforge.sql.types.vector import DIMENSIONS_MAX, data_error, numbers_of, order_of, vector_of
 
 
 def _pair(left: bytes, right: bytes) -> tuple[Any, Any]:

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from decimal import ROUND_HALF_EVEN, Decimal
 
 from shardforge.errors import QueryError
-from shardforge.sql.types import timezone as tz
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime import timezone as tz
+from shardforge.sql.types.datetime.calendar import (
     USECS_PER_DAY,
     USECS_PER_SECOND,
     Fields,
@@ -24,7 +24,7 @@ from shardforge.sql.types.datetime_calendar import (
     month_days,
     split,
 )
-from shardforge.sql.types.datetime_tokens import (
+from shardforge.sql.types.datetime.tokens import (
     WORDS,
     DateTimeError,
     FieldKind,

@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
 from shardforge.errors import QueryError
-from shardforge.sql.types.datetime_calendar import USECS_PER_DAY, days_of
-from shardforge.sql.types.timezone_abbreviations import DYNAMIC, FIXED
+from shardforge.sql.types.datetime.calendar import USECS_PER_DAY, days_of
+from shardforge.sql.types.datetime.timezone_abbreviations import DYNAMIC, FIXED
 
 _EPOCH = datetime.datetime(2000, 1, 1)  # noqa: DTZ001 (values are local or UTC by context)
 _FIRST = days_of(2, 1, 1) * USECS_PER_DAY

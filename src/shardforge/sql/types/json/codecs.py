@@ -26,12 +26,12 @@ from shardforge.scheduler.yielding import ROWS, breathe, each
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
-from shardforge.sql.types.json_outline import has_odd_escape
-from shardforge.sql.types.json_text import Node, scan, too_deep, unsupported_escape
-from shardforge.sql.types.json_windows import decoded
-from shardforge.sql.types.jsonpath import format_path, parse_path
+from shardforge.sql.types.json.jsonpath import format_path, parse_path
+from shardforge.sql.types.json.long_trees import MANY, LongList, json_key_order, like, object_of
+from shardforge.sql.types.json.outline import has_odd_escape
+from shardforge.sql.types.json.text import Node, scan, too_deep, unsupported_escape
+from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.long_trees import MANY, LongList, json_key_order, like, object_of
 from shardforge.sql.types.values import Jsonb, JsonTree, members_of
 
 _MAX_INTEGER_DIGITS = 131_072

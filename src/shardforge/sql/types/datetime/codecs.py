@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.types import datetime_text as text
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, plain
+from shardforge.sql.types.datetime import text
 
 _MAX_PRECISION = 6
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, TypeSettings, plain, unpacker
-from shardforge.sql.types.interval_styles import STYLES
-from shardforge.sql.types.interval_text import (
+from shardforge.sql.types.datetime.interval_styles import STYLES
+from shardforge.sql.types.datetime.interval_text import (
     FULL_RANGE,
     apply_interval_typmod,
     format_interval,

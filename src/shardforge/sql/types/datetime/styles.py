@@ -1,4 +1,4 @@
-"""Dates and timestamps as text in the DateStyles SQL, Postgres and German; `datetime_text` writes ISO.
+"""Dates and timestamps as text in the DateStyles SQL, Postgres and German; `datetime.text` writes ISO.
 
 Source: PostgreSQL 15, EncodeDateOnly and EncodeDateTime in src/backend/utils/adt/datetime.c.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from shardforge.sql.types.datetime_calendar import (
+from shardforge.sql.types.datetime.calendar import (
     DATE_INFINITY,
     DATE_MINUS_INFINITY,
     EPOCH_JULIAN,
@@ -18,7 +18,7 @@ from shardforge.sql.types.datetime_calendar import (
     USECS_PER_SECOND,
     date_of_julian,
 )
-from shardforge.sql.types.timezone import Zone
+from shardforge.sql.types.datetime.timezone import Zone
 
 _DAYS: Final = ("Sat", "Sun", "Mon", "Tue", "Wed", "Thu", "Fri")
 """2000-01-01 was a Saturday."""

@@ -21,8 +21,8 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
-from shardforge.sql.types.json import ordered_object
-from shardforge.sql.types.long_trees import list_of
+from shardforge.sql.types.json.codecs import ordered_object
+from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
 Hstore: TypeAlias = Sequence[tuple[str, str | None]]

@@ -14,8 +14,8 @@ from typing import Any
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.types.json_windows import AT_ONCE
-from shardforge.sql.types.long_trees import LongList
+from shardforge.sql.types.json.long_trees import LongList
+from shardforge.sql.types.json.windows import AT_ONCE
 
 
 def invalid(detail: str) -> QueryError:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from shardforge.sql.types.datetime_calendar import USECS_PER_SECOND
+from shardforge.sql.types.datetime.calendar import USECS_PER_SECOND
 from shardforge.sql.types.values import Interval
 
 

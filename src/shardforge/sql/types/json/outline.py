@@ -11,8 +11,8 @@ from typing import Final
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.types.json_text import Node, members_in, scan, too_deep
-from shardforge.sql.types.json_windows import SPACE, Reader, reader
+from shardforge.sql.types.json.text import Node, members_in, scan, too_deep
+from shardforge.sql.types.json.windows import SPACE, Reader, reader
 
 _SCALAR: Final = re.compile(r"[^\s,\]}]*+")
 _KINDS: Final = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}

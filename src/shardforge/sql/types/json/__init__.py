@@ -1,0 +1,1 @@
+"""The types json, jsonb and jsonpath."""
