@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shardforge.sql.functions.datetime_arithmetic import timestamp_mi, timestamp_pl_interval
-from shardforge.sql.functions.interval_arithmetic import interval_mi, interval_pl
+from shardforge.sql.functions.datetime.arithmetic import timestamp_mi, timestamp_pl_interval
+from shardforge.sql.functions.datetime.intervals import interval_mi, interval_pl
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime.calendar import (

@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.sql.functions.json_binary import contains
-from shardforge.sql.functions.json_binary_change import concat, strip_nulls
+from shardforge.sql.functions.json.binary import contains
+from shardforge.sql.functions.json.binary_change import concat, strip_nulls
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.json.codecs import format_jsonb, ordered_object, parse_json, parse_jsonb

@@ -14,7 +14,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.tree import Call, ColumnId, ColumnRef
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
-from shardforge.sql.functions.geometry_extents import EXTENTS, greatest, least
+from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.plan.comparisons import GREATER_EQUAL
 from shardforge.sql.plan.shapes import edge_limits

@@ -9,7 +9,7 @@ from fractions import Fraction as Exact
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.sql.functions import numeric as arithmetic
+from shardforge.sql.functions.numbers import numeric as arithmetic
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.floats import single

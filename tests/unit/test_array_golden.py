@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.sql.functions import arrays
+from shardforge.sql.functions.arrays import basic as arrays
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array
 from tests.golden.calls import Settings, call, cases, check, type_oid

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions.arrays import assign_element, assign_slice
+from shardforge.sql.functions.arrays.basic import assign_element, assign_slice
 from shardforge.sql.types.values import Array
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import datetime_make as make
+from shardforge.sql.functions.datetime import make
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime.timezone import timezone_setting

@@ -13,9 +13,9 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.functions.aggregates import aggregate
-from shardforge.sql.functions.ordered_set import hypothetical_set
-from shardforge.sql.functions.window import Partition, window_function
+from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
+from shardforge.sql.functions.aggregates.plain import aggregate
+from shardforge.sql.functions.aggregates.window import Partition, window_function
 from shardforge.sql.types import registry as types
 from tests.unit.test_functions_golden import SETTINGS
 

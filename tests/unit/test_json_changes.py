@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import json_binary, json_binary_change, json_build
-from shardforge.sql.functions.aggregates import aggregate
-from shardforge.sql.functions.json_record import Column, record_reader
+from shardforge.sql.functions.aggregates.plain import aggregate
+from shardforge.sql.functions.json import binary, binary_change
+from shardforge.sql.functions.json import build as json_build
+from shardforge.sql.functions.json.record import Column, record_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.json.codecs import format_jsonb, parse_jsonb
 from shardforge.sql.types.values import Array, Jsonb, Record
@@ -22,7 +23,7 @@ CTX = context(Settings())
 def assigned(text: str | None, keys: list[str | None], new: str) -> str:
     value = None if text is None else parse_jsonb(text)
     in_array = (keys[0] or "").lstrip("-").isdigit()  # as if it had been written as a number
-    return format_jsonb(json_binary_change.assign_subscript(value, keys, parse_jsonb(new), in_array=in_array))
+    return format_jsonb(binary_change.assign_subscript(value, keys, parse_jsonb(new), in_array=in_array))
 
 
 @pytest.mark.parametrize(
@@ -62,9 +63,9 @@ def test_subscript_assignment_refuses(before: str | None, keys: list[str | None]
 
 def test_subscripts_read_keys_and_positions() -> None:
     value = parse_jsonb('{"a": [1, 2]}')
-    assert json_binary.jsonb_subscript(value, ["a", "1"]) == Jsonb(Decimal(2))
-    assert json_binary.jsonb_subscript(value, ["a", "x"]) is None
-    assert json_binary.jsonb_subscript(None, ["a"]) is None
+    assert binary.jsonb_subscript(value, ["a", "1"]) == Jsonb(Decimal(2))
+    assert binary.jsonb_subscript(value, ["a", "x"]) is None
+    assert binary.jsonb_subscript(None, ["a"]) is None
 
 
 def aggregated(name: str, arg_types: tuple[int, ...], rows: list[tuple[Any, ...]]) -> Any:

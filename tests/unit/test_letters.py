@@ -10,7 +10,9 @@ import pytest
 
 from shardforge import letters
 from shardforge.sql.catalog.descriptors import Database
-from shardforge.sql.functions import normalization, textsearch_parser, trigrams
+from shardforge.sql.functions.contrib import pg_trgm
+from shardforge.sql.functions.strings import normalization
+from shardforge.sql.functions.textsearch import parser as textsearch_parser
 from shardforge.sql.types.regex_alphabet import by_class
 from tests.inprocess import failure, run, running_node, session_of
 
@@ -74,6 +76,6 @@ def test_characters_of_a_later_unicode_are_no_letters(monkeypatch: pytest.Monkey
     text = "é\ua7cbe\u0301"
     assert letters.lower(text) == text
     assert letters.without_newer(text) == "é\uffffe\u0301"
-    assert list(trigrams.words_of(text)) == ["é", "e"]
+    assert list(pg_trgm.words_of(text)) == ["é", "e"]
     assert [token.text for token in textsearch_parser.tokens(text)] == ["é", "\ua7cb", "e\u0301"]
     assert normalization.normalize(text, "NFC") == "é\ua7cbé"

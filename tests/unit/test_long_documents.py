@@ -15,9 +15,11 @@ from shardforge import errors, keys
 from shardforge.errors import QueryError
 from shardforge.json_texts import lexemes_text
 from shardforge.scheduler import sliced, yielding
-from shardforge.sql.functions import hstore, json_binary, textsearch_headline
-from shardforge.sql.functions import json_binary_change as change
-from shardforge.sql.functions.textsearch_parser import tokens
+from shardforge.sql.functions.contrib import hstore
+from shardforge.sql.functions.json import binary
+from shardforge.sql.functions.json import binary_change as change
+from shardforge.sql.functions.textsearch import headline
+from shardforge.sql.functions.textsearch.parser import tokens
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib.hstore import parse_hstore
@@ -148,7 +150,7 @@ def test_a_changed_document_is_long_too_and_equals_a_plain_one(name: str, text: 
 
 def test_a_long_object_has_the_last_of_equal_keys_and_an_hstore_the_first() -> None:
     value = parse_jsonb('{"k1": 1, "ä2": 1, ' + OBJECT[1:-1] + ', "k1": 2}')
-    found = [json_binary.object_field_text(value, key) for key in ("k1", "ä2", "k2", "", "z" * 9)]
+    found = [binary.object_field_text(value, key) for key in ("k1", "ä2", "k2", "", "z" * 9)]
     assert found == ["2", '["ä2", null]', None, None, None]
     assert hstore.fetch(parse_hstore("k1=>first," + TEXTS["hstore"]), "k1") == "first"
 
@@ -160,7 +162,7 @@ def test_long_documents_are_ordered_with_short_ones() -> None:
 
 
 def test_a_part_of_a_document_is_buried_when_it_goes_last(pacer: Noting) -> None:
-    part = json_binary.object_field(parse_jsonb('{"a": ' + LIST + "}"), "a")
+    part = binary.object_field(parse_jsonb('{"a": ' + LIST + "}"), "a")
     for tree in pacer.trees:
         tree.clear()
     pacer.trees.clear()
@@ -207,4 +209,4 @@ def test_a_text_beyond_the_limits_of_postgresql_is_refused(name: str, text: str,
 
 def test_the_options_of_a_headline_are_short() -> None:
     with pytest.raises(QueryError, match="options is too long"):
-        textsearch_headline.headline({}, "a", "a", " " * 2 * sliced.SMALL)
+        headline.headline({}, "a", "a", " " * 2 * sliced.SMALL)

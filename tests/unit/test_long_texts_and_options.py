@@ -14,21 +14,11 @@ import pytest
 from shardforge.errors import TEXT_MAX, QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.bind.regtypes import split_name
-from shardforge.sql.functions import (
-    citext,
-    datetime_extract,
-    encoding,
-    misc,
-    normalization,
-    pattern,
-    pgcrypto,
-    pgp,
-    regexp,
-    text,
-    text_format,
-    trigrams,
-    uuid_ossp,
-)
+from shardforge.sql.functions import misc
+from shardforge.sql.functions.contrib import citext, pg_trgm, pgcrypto, pgp, uuid_ossp
+from shardforge.sql.functions.datetime import extract
+from shardforge.sql.functions.regex import functions as regexp
+from shardforge.sql.functions.strings import encoding, like, normalization, text, text_format
 from shardforge.sql.session import privilege_functions
 from shardforge.sql.types import oids, positions, record, tid
 from shardforge.sql.types.base import STORED_TEXT
@@ -50,14 +40,14 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "many characters to trim": lambda: (text.btrim("äxä", WORD), "x"),
     "unistr": lambda: (text.unistr(HUGE + r"\0041"), HUGE + "A"),
     "binary form of text": lambda: (send_function(oids.TEXT, STORED_TEXT)(HUGE), HUGE.encode()),
-    "LIKE": lambda: (pattern.textlike(f"x{WORD}y", f"%{WORD}%"), True),
-    "LIKE of bytes": lambda: (pattern.bytealike(HUGE.encode(), b"%\xa4"), True),
+    "LIKE": lambda: (like.textlike(f"x{WORD}y", f"%{WORD}%"), True),
+    "LIKE of bytes": lambda: (like.bytealike(HUGE.encode(), b"%\xa4"), True),
     "flags": lambda: (regexp.regexp_like("A", "a", "ci" * TIMES), True),
     "regexp_replace": lambda: (regexp.textregexreplace(HUGE + "b", "(b)", r"\1\&\\\x"), HUGE + r"bb\\x"),
     "regexp_instr": lambda: (regexp.regexp_instr(HUGE + "b", "b", 100_000), len(HUGE) + 1),
     "replace of citext": lambda: (citext.replace("aÄb" * TIMES, "äB", "-"), "a-" * TIMES),
     "split_part of citext": lambda: (citext.split_part("Ax" * TIMES + "B", "X", TIMES + 1), "B"),
-    "trigrams": lambda: (trigrams.strict_word_similarity("ab", "x" * TIMES + " ab"), 1.0),
+    "trigrams": lambda: (pg_trgm.strict_word_similarity("ab", "x" * TIMES + " ab"), 1.0),
     "parse_ident": lambda: (text_format.parse_ident(f'{BLANKS}{WORD}."a""b"', True).elements, (WORD, 'a"b')),
     "a qualified name": lambda: (split_name(f'{BLANKS}A.{BLANKS}"B"{BLANKS}'), ["a", "B"]),
     "an oid": lambda: (written_oid("0" * 300_000 + "7"), 7),
@@ -97,7 +87,7 @@ class Whole(str):
 @pytest.mark.parametrize(
     "call",
     [
-        lambda word: datetime_extract.extract_date(word, 0),
+        lambda word: extract.extract_date(word, 0),
         lambda word: normalization.normalize("a", word),
         lambda word: pgcrypto.digest("a", word),
         lambda word: pgcrypto.encrypt(b"a", b"a", word),
@@ -113,7 +103,7 @@ def test_a_long_option_is_refused_like_a_short_one(call: Callable[[str], Any]) -
 
 
 def test_only_the_beginning_of_a_unit_counts() -> None:
-    assert datetime_extract.extract_date("MILLENNIUM" + HUGE, 0) == 2
+    assert extract.extract_date("MILLENNIUM" + HUGE, 0) == 2
 
 
 def test_a_long_part_is_found_at_its_first_place(monkeypatch: pytest.MonkeyPatch, pacer: Counting) -> None:

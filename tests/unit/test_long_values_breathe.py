@@ -11,8 +11,9 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.server import formats
-from shardforge.sql.functions import ltree, pattern, trigrams
+from shardforge.sql.functions.contrib import ltree, pg_trgm
 from shardforge.sql.functions.registry import implementation
+from shardforge.sql.functions.strings import like
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import ranges, textsearch, tokens
 from shardforge.sql.types import registry as types
@@ -142,7 +143,7 @@ def test_many_short_parameters(pacer):
 
 
 def test_the_likeness_of_long_texts(pacer: Counting) -> None:
-    assert trigrams.word_similarity("xyz", WORDS) == 0
+    assert pg_trgm.word_similarity("xyz", WORDS) == 0
     assert pacer.breaths >= PARTS
 
 
@@ -152,8 +153,8 @@ def test_a_path_pattern_with_many_stars_is_not_tried_in_every_way() -> None:
 
 
 def test_like_finds_a_piece_with_any_characters_at_every_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pattern, "COMPARED_AT_ONCE", 12)
-    matches = pattern.like_matcher.__wrapped__("%a_bc%")
+    monkeypatch.setattr(like, "COMPARED_AT_ONCE", 12)
+    matches = like.like_matcher.__wrapped__("%a_bc%")
     for place in range(12):
         assert matches("x" * place + "a-bc" + "x" * (11 - place))
     assert not matches("xxa-bxxxxa-bxxxa-b")

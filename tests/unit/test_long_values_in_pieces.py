@@ -16,23 +16,13 @@ from shardforge import letters
 from shardforge.errors import QueryError
 from shardforge.letters import folded
 from shardforge.scheduler import sliced
-from shardforge.sql.functions import (
-    arrays,
-    bits,
-    collators,
-    encoding,
-    fuzzystrmatch,
-    hstore,
-    intarray,
-    json_build,
-    normalization,
-    number_format,
-    pattern,
-    pgcrypto,
-    pgp,
-    text,
-    text_format,
-)
+from shardforge.sql.functions import bits
+from shardforge.sql.functions.arrays import basic as arrays
+from shardforge.sql.functions.contrib import fuzzystrmatch, hstore, intarray, pgcrypto, pgp
+from shardforge.sql.functions.json import build
+from shardforge.sql.functions.numbers import number_format
+from shardforge.sql.functions.strings import collators, encoding, normalization, text, text_format
+from shardforge.sql.functions.strings import like as pattern
 from shardforge.sql.types import array, binary, money, numeric, oids, record
 from shardforge.sql.types.bits import bits_to_bytes, parse_bits
 from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
@@ -118,7 +108,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "a NULL at the end": lambda: (None in Array((*NUMBERS, None)).elements, True),
     "sort": lambda: (intarray.sort(INTEGERS, "desc"), Array(tuple(sorted(NUMBERS, reverse=True)))),
     "array as json": lambda: (
-        json_build.json_writer(1007)(CONTEXT.settings, Array(NUMBERS[:600], (300, 2))),
+        build.json_writer(1007)(CONTEXT.settings, Array(NUMBERS[:600], (300, 2))),
         json.dumps([NUMBERS[n : n + 2] for n in range(0, 600, 2)], separators=(",", ":")),
     ),
     "text as json": lambda: (format_tree({MIXED: MIXED}), json.dumps({MIXED: MIXED}, ensure_ascii=False)),

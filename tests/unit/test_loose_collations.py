@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.functions import collators
+from shardforge.sql.functions.strings import collators
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with

@@ -9,7 +9,7 @@ from decimal import Context, Decimal
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import money, numeric, numeric_math, numeric_steps
+from shardforge.sql.functions.numbers import money, numeric, numeric_math, numeric_steps
 from shardforge.sql.types.numeric import EXACT
 from tests.breaths import Counting
 

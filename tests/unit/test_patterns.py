@@ -11,9 +11,9 @@ import pytest
 import re2
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import matching, regex, submatches
-from shardforge.sql.functions.pattern import like_matcher
-from shardforge.sql.functions.regex import compile_regex, for_re2
+from shardforge.sql.functions.regex import engines, submatches, translate
+from shardforge.sql.functions.regex.translate import compile_regex, for_re2
+from shardforge.sql.functions.strings.like import like_matcher
 from shardforge.sql.types.regex_parser import parse_regex
 from tests.unit.test_functions_golden import GOLDEN, answer
 
@@ -93,10 +93,10 @@ def test_other_matchers_answer_as_postgresql_too(known: bool, monkeypatch: pytes
     def knows_nothing(_self: object, _source: str) -> None:
         raise re2.error
 
-    monkeypatch.setattr(regex, "SHORT", -1)
+    monkeypatch.setattr(translate, "SHORT", -1)
     if not known:
-        monkeypatch.setattr(matching.Linear, "__init__", knows_nothing)
-    matching.matcher.cache_clear()
+        monkeypatch.setattr(engines.Linear, "__init__", knows_nothing)
+    engines.matcher.cache_clear()
     compile_regex.cache_clear()
     wrong = []
     for line in (GOLDEN / "pattern.jsonl").read_text("utf-8").splitlines():
@@ -105,13 +105,13 @@ def test_other_matchers_answer_as_postgresql_too(known: bool, monkeypatch: pytes
         ours = answer(signature, args)
         if ours != case:
             wrong.append(f"{signature} {args}: PostgreSQL {case}, ours {ours}")
-    matching.matcher.cache_clear()
+    engines.matcher.cache_clear()
     compile_regex.cache_clear()
     assert not wrong, "\n".join(wrong[:20])
 
 
 def test_a_backreference_that_takes_too_long_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(matching, "SECONDS_MAX", 0.01)
+    monkeypatch.setattr(engines, "SECONDS_MAX", 0.01)
     with pytest.raises(QueryError, match="regular expression is too complex"):
         compile_regex(r"^(.*a)(.*a)(.*a)(.*a)(.*a)(.*a)\1c").test("a" * 100)
 
@@ -126,7 +126,7 @@ def test_every_matcher_finds_the_same_places(monkeypatch: pytest.MonkeyPatch) ->
         compiled = compile_regex(pattern)
         by_length = []
         for short in (500, -1):
-            monkeypatch.setattr(regex, "SHORT", short)
+            monkeypatch.setattr(translate, "SHORT", short)
             by_length.append([found.span() for found in compiled.matches(text)])
         assert by_length[0] == by_length[1], (pattern, text)
 

@@ -9,7 +9,7 @@ import pytest
 from pysequoia import CipherSuite, Profile, Tsk
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions import pgp
+from shardforge.sql.functions.contrib import pgp
 
 DATA = random.Random(1).randbytes(70_000)
 KINDS = [

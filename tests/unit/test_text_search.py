@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.functions.textsearch_parser import tokens
+from shardforge.sql.functions.textsearch.parser import tokens
 from shardforge.sql.session.ddl_context import SessionDdl
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by

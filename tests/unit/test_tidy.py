@@ -34,12 +34,12 @@ DOORS = {
     "obstore": {"backup/place.py"},
     "cryptography": {
         "backup/blocks.py",
-        "sql/functions/pgcrypto.py",
-        "sql/functions/pgp_keys.py",
-        "sql/functions/pgp_messages.py",
-        "sql/functions/pgp_packets.py",
+        "sql/functions/contrib/pgcrypto.py",
+        "sql/functions/contrib/pgp_keys.py",
+        "sql/functions/contrib/pgp_messages.py",
+        "sql/functions/contrib/pgp_packets.py",
     },
-    "bcrypt": {"sql/functions/pgcrypto.py"},
+    "bcrypt": {"sql/functions/contrib/pgcrypto.py"},
     "duckdb": {"sql/columns/copy.py", "sql/columns/overlays.py", "sql/columns/queries.py", "sql/columns/table_copy.py"},
     "numpy": {
         "sql/bulk/encoding.py",

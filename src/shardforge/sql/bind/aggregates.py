@@ -27,7 +27,7 @@ from shardforge.sql.bind.sorting import require_equality, require_order, sort_ke
 from shardforge.sql.bind.tree import AggregateCall, Call, ColumnRef, Const, Expression, SortKey
 from shardforge.sql.bind.walk import has_set, nodes
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.functions.aggregates import COLLECTED
+from shardforge.sql.functions.aggregates.plain import COLLECTED
 from shardforge.sql.types import oids
 
 

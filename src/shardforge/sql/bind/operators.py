@@ -52,7 +52,7 @@ from shardforge.sql.bind.tree import (
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.functions.system_columns import xid_of
+from shardforge.sql.functions.system.system_columns import xid_of
 from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type

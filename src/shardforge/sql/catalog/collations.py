@@ -11,7 +11,7 @@ from functools import cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.functions.collators import LOOSE
+from shardforge.sql.functions.strings.collators import LOOSE
 
 UTF8: Final = 6
 """The number of the encoding in pg_collation."""

@@ -35,7 +35,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchDictionary,
 )
 from shardforge.sql.catalog.roles import READ_ALL_DATA, WRITE_ALL_DATA, memberships
-from shardforge.sql.functions.privileges import DEFAULTS
+from shardforge.sql.functions.system.privileges import DEFAULTS
 from shardforge.sql.types.values import Array
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge.sql.columns.translate import Answer, Part
 from shardforge.sql.columns.values import Kind
-from shardforge.sql.functions.numeric import numeric_div
-from shardforge.sql.functions.numeric_math import variance_of
+from shardforge.sql.functions.numbers.numeric import numeric_div
+from shardforge.sql.functions.numbers.numeric_math import variance_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.values import Array

@@ -9,7 +9,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.columns import functions
 from shardforge.sql.columns.date_texts import written
 from shardforge.sql.columns.values import Value, quoted
-from shardforge.sql.functions.regex import for_re2
+from shardforge.sql.functions.regex.translate import for_re2
 from shardforge.sql.types.values import Interval
 
 Known = Sequence[Any]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.sql.columns.values import quoted
-from shardforge.sql.functions.dateformat_template import DAYS, MONTHS, NodeKind, TemplateNode, parse_template
+from shardforge.sql.functions.datetime.template import DAYS, MONTHS, NodeKind, TemplateNode, parse_template
 
 _OF_DATES: Final = {
     "YYYY": (4, "part_of_date('year', {0})"),

@@ -17,7 +17,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.text_search import option_text
-from shardforge.sql.functions.collators import collation_key, rules_version
+from shardforge.sql.functions.strings.collators import collation_key, rules_version
 
 _OPTIONS: Final = frozenset(
     {"from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"}

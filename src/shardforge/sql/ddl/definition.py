@@ -16,7 +16,7 @@ from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.types import column_type, serial_type
-from shardforge.sql.functions.collators import index_keys
+from shardforge.sql.functions.strings.collators import index_keys
 from shardforge.sql.types.registry import format_type
 
 

@@ -32,7 +32,7 @@ from shardforge.sql.ddl.names import find, missing, sql_words, strings
 from shardforge.sql.ddl.routines import altered_routine
 from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.ddl.user_types import own_type_named, type_oid
-from shardforge.sql.functions.privileges import PRIVILEGES
+from shardforge.sql.functions.system.privileges import PRIVILEGES
 
 _LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
 KINDS: Final = {

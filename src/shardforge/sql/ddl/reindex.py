@@ -26,7 +26,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.table_builder import replace_index, with_index
-from shardforge.sql.functions.collators import LOOSE, index_keys
+from shardforge.sql.functions.strings.collators import LOOSE, index_keys
 from shardforge.sql.stored.chosen_names import object_names
 
 _WORDS: Final = {

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, strings
-from shardforge.sql.functions.textsearch_dictionaries import Files, Options, dictionary, file_names
+from shardforge.sql.functions.textsearch.dictionaries import Files, Options, dictionary, file_names
 from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
 
 _TOKENS: Final = {alias: number for number, alias, _ in TOKENS}

@@ -19,8 +19,8 @@ from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, values_function
 from shardforge.sql.execute.sorting import order_key
-from shardforge.sql.functions.aggregates import AggregateImplementation, aggregate
-from shardforge.sql.functions.ordered_set import hypothetical_set
+from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
+from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate
 from shardforge.sql.types.registry import format_type
 
 COLLECTED_BYTES: Final = 400

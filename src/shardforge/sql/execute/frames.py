@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
-from shardforge.sql.functions.window_range import RangeBounds
+from shardforge.sql.functions.aggregates.window_range import RangeBounds
 
 Numbers: TypeAlias = "array[int]"
 """Of rows: eight bytes each."""

@@ -18,8 +18,8 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_express
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.rows import evaluated_once, may_wait
-from shardforge.sql.functions.json_record import Column, check_columns, other_row, record_reader
-from shardforge.sql.functions.tablefunc import table_reader
+from shardforge.sql.functions.contrib.tablefunc import table_reader
+from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record

@@ -14,7 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_loose, locale_of
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
-from shardforge.sql.functions.collators import collation_key, index_keys
+from shardforge.sql.functions.strings.collators import collation_key, index_keys
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion, format_type, sort_key
 

@@ -20,7 +20,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.scans import TableScanOperator, pairs
 from shardforge.sql.execute.sorting import compiled_top, first_rows
-from shardforge.sql.functions.geometry_extents import EXTENTS, greatest, least
+from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.plan.nodes import Access, Bound, NearestScan
 from shardforge.sql.types import oids
 

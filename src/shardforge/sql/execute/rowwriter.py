@@ -22,8 +22,8 @@ from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.functions.collators import index_key
 from shardforge.sql.functions.inverted import term_class
+from shardforge.sql.functions.strings.collators import index_key
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid, tid_of
 from shardforge.storage.rows.rowcodec import RowCodec

@@ -25,7 +25,7 @@ from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.sorting import order_key, sorter
-from shardforge.sql.functions.window import Partition, window_function
+from shardforge.sql.functions.aggregates.window import Partition, window_function
 
 Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
 """(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""

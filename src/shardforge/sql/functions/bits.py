@@ -9,7 +9,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.text import overlay, padded, position_of
+from shardforge.sql.functions.strings.text import overlay, padded, position_of
 from shardforge.sql.types.bits import LENGTH_MAX, bit_coercion, varbit_coercion
 
 _OPPOSITE = str.maketrans("01", "10")

@@ -16,7 +16,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe, each
 from shardforge.sql import pgdata
-from shardforge.sql.functions.json_binary import type_name
+from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import USECS_PER_DAY

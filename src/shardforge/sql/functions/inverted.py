@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.keys import key_encoder
 from shardforge.letters import lower
-from shardforge.sql.functions import trigrams
+from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.types.textsearch import Both, Word, parse_query
 from shardforge.storedtypes import element_of
 
@@ -186,17 +186,17 @@ def _single(type_oid: int) -> TermClass:
 
 @lru_cache(maxsize=1 << 15)
 def _word_terms(word: str) -> tuple[bytes, ...]:
-    return tuple(piece.encode() for piece in trigrams.pieces_of(word))
+    return tuple(piece.encode() for piece in pg_trgm.pieces_of(word))
 
 
 def _text_terms(text: str) -> Iterable[bytes]:
-    return {term for word in trigrams.words_of(text) for term in _word_terms(word)}
+    return {term for word in pg_trgm.words_of(text) for term in _word_terms(word)}
 
 
 def _fixed_pieces(pattern: str) -> list[str]:
     """The pieces that every match of a LIKE pattern has: those of its fixed parts."""
     found: set[str] = set()
-    for word, begins, ends in trigrams.fixed_words(pattern):
+    for word, begins, ends in pg_trgm.fixed_words(pattern):
         padded = f"{'  ' * begins}{word}{' ' * ends}"
         found.update(padded[at : at + 3] for at in range(len(padded) - 2))
     return sorted(found)
@@ -215,7 +215,7 @@ def _like_in_any_case(_context: Any, pattern: str) -> Question:
 def _alike(setting: str) -> Ask:
     def ask(context: Any, text: str) -> Question:
         pieces = tuple(Term(term) for term in sorted(_text_terms(text)))
-        wanted = max(math.ceil(trigrams.limit(context, setting) * len(pieces) - 1e-6), 1)
+        wanted = max(math.ceil(pg_trgm.limit(context, setting) * len(pieces) - 1e-6), 1)
         return Some(wanted, pieces) if pieces else None
 
     return ask

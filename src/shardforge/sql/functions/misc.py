@@ -14,8 +14,8 @@ from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.draws import UUIDS
-from shardforge.sql.functions.math import out_of_range
-from shardforge.sql.functions.numeric import numeric_add, numeric_div_trunc
+from shardforge.sql.functions.numbers.integers import out_of_range
+from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div_trunc
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import EXACT, parse_numeric

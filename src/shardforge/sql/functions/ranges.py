@@ -15,9 +15,9 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import breathe, each
-from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
+from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.comparison import by_sort_key, ordered
-from shardforge.sql.functions.numeric import numeric_sub
+from shardforge.sql.functions.numbers.numeric import numeric_sub
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.long_trees import MANY, LongList
 from shardforge.sql.types.ranges import (

@@ -152,7 +152,7 @@ async def _sleep(context: EvalContext, seconds: float) -> None:
 @implements("pg_sleep_for(interval)", context=True, needs_leader=True)
 def pg_sleep_for(context: EvalContext, span: Interval) -> str:
     """Return after an interval, by the calendar from now on."""
-    from shardforge.sql.functions.datetime_arithmetic import timestamptz_pl_interval
+    from shardforge.sql.functions.datetime.arithmetic import timestamptz_pl_interval
 
     return pg_sleep_until(context, timestamptz_pl_interval(context, context.clock_us(), span))
 

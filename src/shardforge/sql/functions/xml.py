@@ -13,9 +13,9 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import breathe, each
-from shardforge.sql.functions.aggregates import AggregateImplementation, implements_aggregate
+from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.json_build import plain_text
+from shardforge.sql.functions.json.build import plain_text
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings

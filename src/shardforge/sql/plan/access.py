@@ -17,8 +17,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.functions.collators import LOOSE, is_current
-from shardforge.sql.functions.datetime_counterparts import are_mixed, is_later
+from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
+from shardforge.sql.functions.strings.collators import LOOSE, is_current
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     GREATER,

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.functions.datetime_counterparts import are_mixed, is_later
+from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.storedtypes import element_of, kind_of
 

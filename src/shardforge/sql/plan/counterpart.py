@@ -1,4 +1,4 @@
-"""A date or timestamp as what it corresponds to in another of the three types: see `datetime_counterparts`."""
+"""A date or timestamp as what it corresponds to in another of the three types: see `datetime.counterparts`."""
 
 from __future__ import annotations
 

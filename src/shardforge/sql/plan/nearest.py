@@ -11,7 +11,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.functions.geometry_extents import EXTENTS
+from shardforge.sql.functions.geometry.extents import EXTENTS
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.index_order import readable
 from shardforge.sql.plan.indexed import numbered, stored

@@ -10,8 +10,8 @@ from typing import Final
 
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Parameter
-from shardforge.sql.functions.tablefunc import TEXT_ROWS
-from shardforge.sql.functions.textsearch_queries import REWRITE, STATISTICS, STATISTICS_BY_WEIGHT
+from shardforge.sql.functions.contrib.tablefunc import TEXT_ROWS
+from shardforge.sql.functions.textsearch.queries import REWRITE, STATISTICS, STATISTICS_BY_WEIGHT
 from shardforge.sql.types import oids
 
 _PG_CATALOG: Final = 11

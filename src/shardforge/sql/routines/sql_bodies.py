@@ -19,7 +19,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.functions import json_record
+from shardforge.sql.functions.json import record as json_record
 from shardforge.sql.routines.assignment import record_of
 from shardforge.sql.routines.conversion import as_row, cast, converted
 from shardforge.sql.routines.fragments import Rows, Value, rows_of

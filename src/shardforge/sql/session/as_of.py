@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
+from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.session.introspection import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.interval_text import parse_interval

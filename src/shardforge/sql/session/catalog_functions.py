@@ -1,7 +1,8 @@
 """What SQL functions ask the catalog: names and oids, visibility, definitions, descriptions, sequences.
 
 `CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. Its methods have the names that
-`sql.functions.catalog_info` calls; None is NULL. Source: PostgreSQL 15, src/backend/utils/adt/{regproc,ruleutils}.c.
+`sql.functions.system.catalog_info` calls; None is NULL. Source: PostgreSQL 15,
+src/backend/utils/adt/{regproc,ruleutils}.c.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.rowwriter import row_codec, stored_positions
-from shardforge.sql.functions.json_build import json_writer
+from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.types import oids
 from shardforge.txn.feed import COALESCE_SECONDS, Feed, changes

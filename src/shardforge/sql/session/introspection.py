@@ -15,7 +15,7 @@ from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseFig
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, FewRelations
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.functions.system_columns import transaction_number
+from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.session.lock_view import advisory_locks, row_locks
 from shardforge.sql.session.settings import Settings

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
-from shardforge.sql.functions.datetime_arithmetic import timestamp_pl_interval
+from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.routines.extra_checks import checks_in
 from shardforge.sql.session import tuning
 from shardforge.sql.session.search_path import names_in

@@ -13,8 +13,8 @@ from shardforge.sql.catalog.named_objects import Collation, Kind, NamedObject, S
 from shardforge.sql.catalog.object_names import is_visible, object_by_id, object_name, object_named
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.functions.textsearch_dictionaries import Definition, Dictionary, dictionaries, dictionary
-from shardforge.sql.functions.textsearch_words import Configuration
+from shardforge.sql.functions.textsearch.dictionaries import Definition, Dictionary, dictionaries, dictionary
+from shardforge.sql.functions.textsearch.words import Configuration
 from shardforge.sql.types.integers import written_oid
 
 

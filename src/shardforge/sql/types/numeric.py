@@ -1,6 +1,6 @@
 """numeric: text, binary form, modifiers and order. A value is a Decimal whose exponent, never above 0, is its scale.
 
-No negative zero and no signalling NaN exists. Arithmetic is in `sql.functions.numeric`.
+No negative zero and no signalling NaN exists. Arithmetic is in `sql.functions.numbers.numeric`.
 Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (numeric_in, numeric_recv, apply_typmod).
 """
 

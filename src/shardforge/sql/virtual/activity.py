@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog.relations import Setting, VirtualContext
-from shardforge.sql.functions.system_columns import xid_of
+from shardforge.sql.functions.system.system_columns import xid_of
 from shardforge.sql.types.datetime.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array, Interval

@@ -8,7 +8,7 @@ from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
 from shardforge.sql.catalog.grants import Grant
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.functions.privileges import PRIVILEGES
+from shardforge.sql.functions.system.privileges import PRIVILEGES
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.listings import owner_name, schema_name

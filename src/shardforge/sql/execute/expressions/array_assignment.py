@@ -14,8 +14,8 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
-from shardforge.sql.functions.arrays import assign_element, assign_slice
-from shardforge.sql.functions.json_binary_change import assign_subscript
+from shardforge.sql.functions.arrays.basic import assign_element, assign_slice
+from shardforge.sql.functions.json.binary_change import assign_subscript
 from shardforge.sql.types.oids import INT4, JSONB
 from shardforge.sql.types.registry import type_by_oid
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.sql.functions.collators import collation_key
+from shardforge.sql.functions.strings.collators import collation_key
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array

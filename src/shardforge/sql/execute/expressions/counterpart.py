@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.sql.functions.datetime_counterparts import as_later, counterparts, limit
+from shardforge.sql.functions.datetime.counterparts import as_later, counterparts, limit
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.types.values import Array
 

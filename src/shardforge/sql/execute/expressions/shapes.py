@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.sql.functions.geometry_extents import EXTENTS, greatest, least
+from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.plan.shapes import Edge
 
 

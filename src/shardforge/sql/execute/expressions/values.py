@@ -14,7 +14,7 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
-from shardforge.sql.functions.arrays import build_nested, slice_array
+from shardforge.sql.functions.arrays.basic import build_nested, slice_array
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import (
     coercion,

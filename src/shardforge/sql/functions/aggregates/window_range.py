@@ -1,0 +1,111 @@
+"""How far a window frame RANGE BETWEEN ... PRECEDING AND ... FOLLOWING reaches, for each type that it may order by.
+
+A row is in the frame when its key is on the right side of a bound: the current row's value plus or minus the offset, as
+a key of the same kind. Source: PostgreSQL 15, the in_range support functions (in_range_date_interval and its kin).
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.datetime.arithmetic import (
+    timestamp_mi_interval,
+    timestamp_pl_interval,
+    timestamptz_mi_interval,
+    timestamptz_pl_interval,
+)
+from shardforge.sql.functions.datetime.compare import moment_of_date
+from shardforge.sql.functions.datetime.intervals import interval_mi, interval_pl
+from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_sub
+from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.interval_text import interval_total
+from shardforge.sql.types.datetime.text import timetz_sort_key
+from shardforge.sql.types.floats import float_sort_key
+from shardforge.sql.types.numeric import numeric_sort_key
+from shardforge.sql.types.values import Interval, TimeTz
+
+Move = Callable[[EvalContext, Any, Any], Any]
+
+
+class RangeKey(NamedTuple):
+    """A value's key in the order, a value moved up and down by an offset, and the size of an offset."""
+
+    key: Callable[[Any], Any]
+    up: Move
+    down: Move
+    size: Callable[[Any], Any]
+
+
+def _plain(function: Callable[[Any, Any], Any]) -> Move:
+    return lambda _context, value, offset: function(value, offset)
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _micros(offset: Interval) -> int:
+    return offset.micros
+
+
+def _timetz(time: TimeTz, micros: int) -> TimeTz:
+    return TimeTz(time.micros + micros, time.zone)
+
+
+_INTEGERS = RangeKey(_same, _plain(operator.add), _plain(operator.sub), _same)
+_FLOATS = RangeKey(float_sort_key, _plain(operator.add), _plain(operator.sub), _same)
+# The bound of a time of day may lie outside the day: it does not go around the clock, and days and months do not count.
+_KEYS: dict[int, RangeKey] = {
+    oids.INT2: _INTEGERS,
+    oids.INT4: _INTEGERS,
+    oids.INT8: _INTEGERS,
+    oids.FLOAT4: _FLOATS,
+    oids.FLOAT8: _FLOATS,
+    oids.NUMERIC: RangeKey(numeric_sort_key, _plain(numeric_add), _plain(numeric_sub), _same),
+    oids.DATE: RangeKey(_same, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
+    oids.TIMESTAMP: RangeKey(_same, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
+    oids.TIMESTAMPTZ: RangeKey(_same, timestamptz_pl_interval, timestamptz_mi_interval, interval_total),
+    oids.INTERVAL: RangeKey(interval_total, _plain(interval_pl), _plain(interval_mi), interval_total),
+    oids.TIME: RangeKey(
+        _same, lambda _context, time, by: time + by.micros, lambda _context, time, by: time - by.micros, _micros
+    ),
+    oids.TIMETZ: RangeKey(
+        timetz_sort_key,
+        lambda _context, time, by: _timetz(time, by.micros),
+        lambda _context, time, by: _timetz(time, -by.micros),
+        _micros,
+    ),
+}
+
+
+class RangeBounds:
+    """Keys and bounds of the frames ordered by one type."""
+
+    def __init__(self, type_oid: int) -> None:
+        self._kind = _KEYS[type_oid]
+        self._is_date = type_oid == oids.DATE
+
+    def value(self, value: Any) -> Any:
+        """What offsets are added to, from a value: a date is its midnight."""
+        return moment_of_date(None, value) if self._is_date and value is not None else value
+
+    def key(self, value: Any) -> Any:
+        """The key of a row's value."""
+        return self._kind.key(value)
+
+    def check(self, offset: Any) -> None:
+        """22013 for a negative offset, or one that is no number."""
+        size = self._kind.size(offset)
+        if size != size or size < 0:
+            raise QueryError("invalid preceding or following size in window function", "22013")
+
+    def bound(self, context: EvalContext, value: Any, offset: Any, *, up: bool, low: bool) -> Any:
+        """The key that lies `offset` above or below a value; `low`: rows at or above it are in the frame."""
+        moved = (self._kind.up if up else self._kind.down)(context, value, offset)
+        if moved != moved and value == value and offset == offset:  # infinity less infinity: everything is within it
+            return self._kind.key(type(value)("-inf" if low else "inf"))
+        return self._kind.key(moved)

@@ -1,0 +1,107 @@
+"""Extension citext: comparison, matching and taking apart without regard to case.
+
+Source: PostgreSQL 15, contrib/citext.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Any
+
+from shardforge.letters import folded, lower, upper
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each
+from shardforge.sql.functions.regex import functions as regexp
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.strings.text import concatenate, position_of
+from shardforge.sql.types.values import Array
+
+
+def _without_case(compare: Callable[[Any, Any], Any]) -> Callable[[str, str], Any]:
+    return lambda left, right: compare(folded(left), folded(right))
+
+
+for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
+    implements(f"citext_{_name}")(_without_case(getattr(operator, _name)))
+    if _name not in ("eq", "ne"):
+        implements(f"citext_pattern_{_name}")(_without_case(getattr(operator, _name)))
+implements("citext_cmp", "citext_pattern_cmp")(_without_case(lambda left, right: (left > right) - (left < right)))
+implements("citext_larger")(lambda left, right: max(left, right, key=folded))
+implements("citext_smaller")(lambda left, right: min(left, right, key=folded))
+
+
+def _flags(flags: str) -> str:
+    return flags if "c" in flags else concatenate(flags, "i")
+
+
+@implements("regexp_match(citext,citext)", "regexp_match(citext,citext,text)")
+def regexp_match(text: str, pattern: str, flags: str = "") -> Array | None:
+    """The groups of the first match."""
+    return regexp.regexp_match(text, pattern, _flags(flags))
+
+
+@implements("regexp_matches(citext,citext)", "regexp_matches(citext,citext,text)")
+def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterator[Array]:
+    """The groups of each match."""
+    return regexp.regexp_matches(text, pattern, _flags(flags))
+
+
+@implements("regexp_replace(citext,citext,text)", "regexp_replace(citext,citext,text,text)")
+def regexp_replace(text: str, pattern: str, replacement: str, flags: str = "") -> str:
+    """Text with its first match replaced, or all of them."""
+    return regexp.textregexreplace(text, pattern, replacement, _flags(flags))
+
+
+@implements("regexp_split_to_array(citext,citext)", "regexp_split_to_array(citext,citext,text)")
+def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
+    """What is between the matches."""
+    return regexp.regexp_split_to_array(text, pattern, _flags(flags))
+
+
+@implements("regexp_split_to_table(citext,citext)", "regexp_split_to_table(citext,citext,text)")
+def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[str]:
+    """What is between the matches, as rows."""
+    return regexp.regexp_split_to_table(text, pattern, _flags(flags))
+
+
+@implements("strpos(citext,citext)")
+def strpos(text: str, part: str) -> int:
+    """Where a part begins, from 1; 0 when it is not there."""
+    return position_of(folded(text), folded(part))
+
+
+def _fields(text: str, delimiter: str) -> Iterator[str]:
+    """The parts of a text between the places of a delimiter in any case."""
+    if not delimiter:
+        yield from chain([""], each(text), [""])
+        return
+    start = 0
+    for field in sliced.split(lower(text), lower(delimiter)):
+        yield sliced.cut(text, start, start + len(field))
+        start += len(field) + len(delimiter)
+
+
+@implements("replace(citext,citext,citext)")
+def replace(text: str, old: str, new: str) -> str:
+    """Text with every `old` replaced."""
+    if not old:
+        return text
+    return sliced.grown(sliced.between(_fields(text, old), new))
+
+
+@implements("split_part(citext,citext,integer)")
+def split_part(text: str, delimiter: str, number: int) -> str | None:
+    """One of the parts between delimiters; NULL when there are fewer."""
+    return next(islice(_fields(text, delimiter), number - 1, None), None) if number > 0 else None
+
+
+@implements("translate(citext,citext,text)")
+def translate(text: str, old: str, new: str) -> str:
+    """Text with characters of `old`, in both cases, replaced by those of `new` at the same place."""
+    table: dict[str, str] = {}
+    for place, char in enumerate(each(old)):
+        for either in (lower(char), upper(char)):
+            table.setdefault(either, new[place : place + 1])
+    return sliced.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))

@@ -1,0 +1,224 @@
+"""OpenPGP's packets, its symmetric ciphers, and keys made from passwords. Source: RFC 9580, sections 3 to 5."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from cryptography.hazmat.decrepit.ciphers import algorithms as old
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers import Cipher, aead, algorithms, modes
+from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import breathe, on_thread
+from shardforge.sql.functions.contrib.pgp_options import ARGON2, DIGESTS, ITERATED, SALTED, SIMPLE, Options
+from shardforge.sql.functions.strings.encoding import digested
+from shardforge.sql.functions.strings.text import concatenate
+
+ARGON2_MEMORY_MAX: Final = 1 << 20
+"""Kilobytes."""
+
+
+def corrupt() -> QueryError:
+    """One error for every fault of a message, so that errors tell nothing about its contents."""
+    return QueryError("Wrong key or corrupt data", "39000")
+
+
+# ---------------------------------------------------------------- packets
+
+
+class Reader:
+    """Reads the fields of a packet. Its methods raise 39000 at the end of the data."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+        self.at = 0
+
+    @property
+    def left(self) -> int:
+        """The number of bytes that are not read yet."""
+        return len(self.data) - self.at
+
+    def take(self, size: int) -> bytes:
+        """The next bytes."""
+        if not 0 <= size <= self.left:
+            raise corrupt()
+        self.at += size
+        return sliced.part(self.data, self.at - size, self.at)
+
+    def rest(self) -> bytes:
+        """All bytes that are left."""
+        return self.take(self.left)
+
+    def number(self, size: int = 1) -> int:
+        """An unsigned number."""
+        return int.from_bytes(self.take(size))
+
+    def counted(self) -> bytes:
+        """Bytes behind one that says how many they are."""
+        return self.take(self.number())
+
+    def mpi(self) -> bytes:
+        """The bytes of a number of any size."""
+        return self.take((self.number(2) + 7) // 8)
+
+    def length(self, first: int) -> int:
+        """A length of one, two or five bytes, of which the first is read."""
+        if first < 192:
+            return first
+        return self.number(4) if first == 255 else (first - 192 << 8) + self.number() + 192
+
+
+def packets(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """The type and the body of each packet."""
+    reader = Reader(data)
+    while reader.left:
+        breathe()
+        head = reader.number()
+        if not head & 0x80:
+            raise corrupt()
+        if not head & 0x40:  # the format of RFC 1991
+            yield head >> 2 & 15, reader.rest() if head & 3 == 3 else reader.take(reader.number(1 << (head & 3)))
+            continue
+        pieces = []
+        while 224 <= (first := reader.number()) < 255:
+            pieces.append(reader.take(1 << (first & 31)))
+            breathe()
+        yield head & 63, sliced.joined([*pieces, reader.take(reader.length(first))])
+
+
+def packet(tag: int, *body: bytes) -> bytes:
+    """A packet of a type."""
+    size = sum(map(len, body))
+    length = bytes((size,)) if size < 192 else b"\xff" + size.to_bytes(4)
+    return sliced.joined([bytes((0xC0 | tag,)), length, *body])
+
+
+def mpi(data: bytes) -> bytes:
+    """The bytes of a number, as a packet holds them."""
+    return int.from_bytes(data).bit_length().to_bytes(2) + data.lstrip(b"\0")
+
+
+def checksum(data: bytes) -> bytes:
+    """The sum of the bytes of a key."""
+    return (sum(data) & 0xFFFF).to_bytes(2)
+
+
+# ---------------------------------------------------------------- ciphers
+
+
+class Symmetric(NamedTuple):
+    """A block cipher, with the bytes of its keys and of its blocks."""
+
+    algorithm: Any
+    key_size: int
+    block_size: int
+
+    def encrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
+        """Data in cipher feedback mode. Its key stream is what CBC makes of the first block followed by the data."""
+        encrypt = Cipher(self.algorithm(key), modes.CBC(bytes(self.block_size))).encryptor().update
+        made, stream = [], encrypt(start or bytes(self.block_size))
+        for piece in sliced.slices(data, sliced.SMALL):
+            stream += encrypt(piece)
+            made.append(_mixed(piece, stream))
+            stream = stream[len(piece) :]
+        return sliced.joined(made)
+
+    def decrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
+        """What `encrypted` was given. The key stream is each block before, encrypted by itself."""
+        if len(key) != self.key_size:
+            raise corrupt()
+        encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update
+        made, stream = [], encrypt(start or bytes(self.block_size))
+        for piece in sliced.slices(data, sliced.SMALL):
+            stream += encrypt(piece)
+            made.append(_mixed(piece, stream))
+            stream = stream[len(piece) :]
+        return sliced.joined(made)
+
+
+def _mixed(piece: bytes, stream: bytes) -> bytes:
+    return (int.from_bytes(piece) ^ int.from_bytes(stream[: len(piece)])).to_bytes(len(piece))
+
+
+CIPHERS: Final = {
+    2: Symmetric(old.TripleDES, 24, 8),
+    3: Symmetric(old.CAST5, 16, 8),
+    4: Symmetric(old.Blowfish, 16, 8),
+    **{7 + n: Symmetric(algorithms.AES, 16 + 8 * n, 16) for n in range(3)},
+    **{11 + n: Symmetric(old.Camellia, 16 + 8 * n, 16) for n in range(3)},
+}
+
+
+def cipher_of(number: int) -> Symmetric:
+    """The cipher with a number. Raises: 39000."""
+    if number not in CIPHERS:
+        raise QueryError("Unsupported cipher algorithm", "39000")
+    return CIPHERS[number]
+
+
+def authenticated(cipher: int, mode: int) -> tuple[Any, int]:
+    """The class of a cipher with authentication (AEAD), and the bytes of its nonces. Raises: 0A000."""
+    if cipher_of(cipher).algorithm is not algorithms.AES or mode not in (2, 3):
+        raise unsupported("authenticated encryption in OpenPGP other than AES with OCB or GCM")
+    return (aead.AESOCB3, 15) if mode == 2 else (aead.AESGCM, 12)
+
+
+def derived(secret: bytes, size: int, info: bytes, salt: bytes | None = None, *, long: bool = False) -> bytes:
+    """A key by HKDF with SHA-256, or with SHA-512."""
+    return HKDF(hashes.SHA512() if long else hashes.SHA256(), size, salt, info).derive(secret)
+
+
+def digest_of(number: int, data: bytes = b"") -> Any:
+    """The state of the hash function with a number, after some data. Raises: 39000."""
+    if DIGESTS.get(number) not in hashlib.algorithms_available:
+        raise QueryError("Unsupported digest algorithm", "39000")
+    return digested(lambda *first: hashlib.new(DIGESTS[number], *first, usedforsecurity=False), data)
+
+
+# ---------------------------------------------------------------- passwords
+
+
+def _count(coded: int) -> int:
+    return 16 + (coded & 15) << (coded >> 4) + 6
+
+
+def new_s2k(options: Options) -> bytes:
+    """The fields that say how a password becomes a key, with a new salt."""
+    fields = bytes((options.s2k_mode, options.s2k_digest_algo))
+    if options.s2k_mode != SIMPLE:
+        fields += secrets.token_bytes(8)
+    if options.s2k_mode == ITERATED:
+        fields += bytes((next(coded for coded in range(256) if _count(coded) >= options.s2k_count),))
+    return fields
+
+
+def key_of_password(s2k: Reader, password: bytes, size: int) -> bytes:
+    """Read the fields of `new_s2k`, and make the key."""
+    mode = s2k.number()
+    if mode == ARGON2:
+        salt, (passes, lanes, memory) = s2k.take(16), s2k.take(3)
+        if 1 << memory > ARGON2_MEMORY_MAX:
+            raise unsupported("Argon2 with more than 1 GB of memory")
+        argon2 = Argon2id(salt=salt, length=size, iterations=passes, lanes=lanes, memory_cost=1 << memory)
+        return on_thread(argon2.derive, password)
+    if mode not in (SIMPLE, SALTED, ITERATED):
+        raise QueryError("Bad S2K mode", "39000")
+    digest = s2k.number()
+    once = password if mode == SIMPLE else concatenate(s2k.take(8), password)
+    count = max(_count(s2k.number()), len(once)) if mode == ITERATED else len(once)
+    many = once * (sliced.SMALL // len(once)) if 0 < len(once) < sliced.SMALL else once
+    key, zeros = b"", b""
+    while len(key) < size:
+        state = digest_of(digest, zeros)
+        for done in range(0, count, len(many) or 1):
+            for piece in sliced.slices(memoryview(many)[: count - done], sliced.SMALL):
+                state.update(piece)
+            breathe()
+        key, zeros = key + state.digest(), zeros + b"\0"
+    return key[:size]

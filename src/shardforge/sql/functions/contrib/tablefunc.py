@@ -1,0 +1,131 @@
+"""Extension tablefunc: rows turned into columns, trees, and random numbers.
+
+The functions get queries as text. `TEXT_ROWS` runs them (`routines.provided`), and all values go by their text, as they
+do in PostgreSQL. Source: PostgreSQL 15, contrib/tablefunc/tablefunc.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.json.record import Column
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.routines import Use
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import apply_typmod, input_function
+
+TEXT_ROWS: Final = 15751
+"""crosstab(text), whose place the function takes that runs a query and gives each row as an array of texts."""
+Texts: TypeAlias = Sequence[str | None]
+Read: TypeAlias = Callable[..., Iterator[tuple[Any, ...]]]
+
+
+@implements("normal_rand", context=True, needs_leader=True)
+def normal_rand(context: EvalContext, count: int, mean: float, deviation: float) -> Iterator[float]:
+    """Random numbers, normally distributed."""
+    if count < 0:
+        raise QueryError("number of rows cannot be negative", "22023")
+    return (context.random.gauss(mean, deviation) for _ in range(count))
+
+
+def _rows(context: EvalContext, query: str, width: int) -> list[Texts]:
+    """The rows of a query that has so many columns. Raises: 22023, and what the query raises."""
+    try:
+        found = context.session.routines.call(Use(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width))
+    except QueryError as error:
+        if error.sqlstate != "42P10":
+            raise
+        detail = "The provided SQL must return 3 columns: rowid, category, and values."
+        raise QueryError("invalid source data SQL statement", "22023", detail=detail) from None
+    return [row.elements for row in found]
+
+
+def _crosstab(context: EvalContext, width: int, query: str, categories: str | int = 0) -> Iterator[Texts]:
+    """A row for each first value that stands together, with the values that it has from there on."""
+    if isinstance(categories, str):
+        yield from _by_category(context, width, query, categories)
+        return
+    for name, rows in groupby(_rows(context, query, 3), key=itemgetter(0)):
+        values = [value for _, _, value in islice(rows, width - 1)]
+        yield [name, *values, *[None] * (width - 1 - len(values))]
+
+
+def _by_category(context: EvalContext, width: int, query: str, categories: str) -> Iterator[Texts]:
+    """The same, each value in the column of its category; what is between the first column and it stays."""
+    names = [name for (name,) in _rows(context, categories, 1)]
+    if not names:
+        raise QueryError('provided "categories" SQL must return 1 column of at least one row', "42601")
+    if None in names:
+        raise QueryError('provided "categories" SQL must not return NULL values', "22023")
+    others = width - len(names)
+    if others < 1:
+        detail = f"Query-specified return tuple has {width} columns but crosstab returns {len(names) + 1}."
+        raise QueryError("invalid return type", "42804", detail=detail)
+    for _, group in groupby(_rows(context, query, others + 2), key=itemgetter(0)):
+        rows = list(group)
+        found = {row[-2]: row[-1] for row in rows}
+        yield [*rows[0][:others], *(found.get(name) for name in names)]
+
+
+def _connectby(context: EvalContext, width: int, table: str, key: str, parent: str, *given: Any) -> Iterator[Texts]:
+    """A tree from one key down: key, parent, level, perhaps the way to it, perhaps its number."""
+    order, (start, depth, *rest) = ("", given) if isinstance(given[1], int) else (f" ORDER BY {given[0]}", given[1:])
+    children: dict[str | None, list[str]] = {}
+    wanted = f"{key} IS NOT NULL AND {parent} IS NOT NULL AND {key} <> {parent}"
+    for child, above in _rows(context, f"SELECT {key}, {parent} FROM {table} WHERE {wanted}{order}", 2):
+        children.setdefault(above, []).append(child or "")
+    waiting: list[tuple[str, str | None, tuple[str, ...]]] = [(start, None, (start,))]
+    number = 0
+    while waiting:
+        breathe()
+        own, above, way = waiting.pop()
+        number += 1
+        branch = [(rest[0] if rest else "~").join(way)] if rest else []
+        yield [own, above, str(len(way) - 1), *branch, *([str(number)] if order else [])]
+        if depth and len(way) > depth:
+            continue
+        for child in reversed(children.get(own, ())):
+            if child in way:
+                raise QueryError("infinite recursion detected", "42P19")
+            waiting.append((child, own, (*way, child)))
+
+
+_FUNCTIONS: Final[dict[str, Callable[..., Iterator[Texts]]]] = {"crosstab": _crosstab, "connectby": _connectby}
+
+
+def table_reader(function: str, columns: Sequence[Column]) -> Read | None:
+    """The rows of one of these functions for the columns that a query declares; None for other functions."""
+    rows = _FUNCTIONS.get(function)
+    if rows is None:
+        return None
+
+    def read(context: EvalContext, *args: Any) -> Iterator[tuple[Any, ...]]:
+        if None in args:
+            return
+        inputs = [input_function(column.oid, context.settings) for column in columns]
+        for row in rows(context, len(columns), *args):
+            if len(row) != len(columns):
+                raise QueryError("query-specified return tuple and function return type are not compatible", "42804")
+            breathe()
+            yield tuple(
+                None if text is None else apply_typmod(column.oid, column.typmod, convert(text), False)
+                for text, convert, column in zip(row, inputs, columns, strict=True)
+            )
+
+    return read
+
+
+def _without_columns(*args: Any) -> Any:
+    raise QueryError(
+        'a column definition list is required for functions returning "record"',
+        "42601",
+    )
+
+
+implements("crosstab", "crosstab_hash", "connectby_text", "connectby_text_serial", needs_leader=True)(_without_columns)

@@ -1,0 +1,36 @@
+"""Extension uuid-ossp: UUIDs by version. Source: PostgreSQL 15, contrib/uuid-ossp; RFC 4122."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import uuid
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from shardforge.scheduler import sliced
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.strings.encoding import digested
+from shardforge.sql.functions.strings.text import concatenate
+
+
+def _of_name(version: int, make: Callable[..., Any], space: bytes, name: str) -> bytes:
+    digest = digested(partial(make, usedforsecurity=False), concatenate(space, sliced.encoded(name))).digest()
+    return uuid.UUID(bytes=digest[:16], version=version).bytes
+
+
+implements("uuid_nil")(lambda: bytes(16))
+implements("uuid_ns_dns")(lambda: uuid.NAMESPACE_DNS.bytes)
+implements("uuid_ns_url")(lambda: uuid.NAMESPACE_URL.bytes)
+implements("uuid_ns_oid")(lambda: uuid.NAMESPACE_OID.bytes)
+implements("uuid_ns_x500")(lambda: uuid.NAMESPACE_X500.bytes)
+implements("uuid_generate_v1")(lambda: uuid.uuid1().bytes)
+implements("uuid_generate_v3")(partial(_of_name, 3, hashlib.md5))
+implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
+
+
+@implements("uuid_generate_v1mc")
+def uuid_generate_v1mc() -> bytes:
+    """By time, with a random address in place of the machine's."""
+    return uuid.uuid1(node=secrets.randbits(48) | 1 << 40).bytes

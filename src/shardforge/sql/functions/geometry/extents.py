@@ -1,0 +1,54 @@
+"""How far shapes reach to the left and to the right, for indexes that keep them by their left edge."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+from shardforge.sql.functions.geometry.primitives import bounds
+from shardforge.sql.types import oids
+from shardforge.sql.types.contrib.cube import Cube, ranges
+from shardforge.sql.types.geometry import EPSILON, Box, Circle, Point
+
+Extent = tuple[float, float]
+"""(least x, greatest x)"""
+_ROUNDING: Final = 1e-12
+"""More than what rounding takes from a number, as a part of it."""
+
+
+def _of_point(point: Point) -> Extent:
+    return point[0], point[0]
+
+
+def _of_box(box: Box) -> Extent:
+    return box[1][0], box[0][0]
+
+
+def _of_circle(circle: Circle) -> Extent:
+    return circle[0][0] - circle[1], circle[0][0] + circle[1]
+
+
+def _of_cube(cube: Cube) -> Extent:
+    """A cube without dimensions is in any other: it has no edge that would tell."""
+    return ranges(cube)[0] if cube[0] else (math.nan, math.nan)
+
+
+EXTENTS: Final[dict[int, Callable[[Any], Extent]]] = {
+    oids.POINT: _of_point,
+    oids.BOX: _of_box,
+    oids.CIRCLE: _of_circle,
+    oids.POLYGON: lambda polygon: _of_box(bounds(polygon)),
+    oids.CUBE: _of_cube,
+}
+
+
+def least(edge: float) -> float:
+    """What lies left of a shape's edge, as far as operators take it for equal; -infinity for NaN."""
+    found = edge - EPSILON - _ROUNDING * abs(edge)
+    return -math.inf if math.isnan(found) else found
+
+
+def greatest(edge: float) -> float:
+    """The same to the right; NaN, which is the largest of all, stays."""
+    return edge + EPSILON + _ROUNDING * abs(edge)

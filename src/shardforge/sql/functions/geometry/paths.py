@@ -1,0 +1,292 @@
+"""Functions and operators of path and polygon.
+
+Source: PostgreSQL 15, section 9.11, and src/backend/utils/adt/geo_ops.c.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterator
+from functools import reduce
+from itertools import chain, pairwise
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen, in_a_row
+from shardforge.scheduler.yielding import breathe, each
+from shardforge.sql.functions.geometry.primitives import (
+    bounds,
+    box_within,
+    crossing,
+    distance,
+    lower,
+    middle,
+    moved,
+    moved_back,
+    nearest_between,
+    nearest_on_segment,
+    on_segment,
+    overlap,
+    place_in,
+    turned,
+    turned_back,
+)
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
+from shardforge.sql.types.geometry import Circle, Path, Point, Points, Segment, same, same_point
+
+
+def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
+    """The segments between points, from the last to the first one before all others if it is closed."""
+    if closed:
+        yield points[-1], points[0]
+    for edge in pairwise(points):
+        breathe()
+        yield edge
+
+
+# ---------------------------------------------------------------- path
+
+for _suffix, _compare in (
+    ("lt", operator.lt),
+    ("le", operator.le),
+    ("eq", operator.eq),
+    ("ge", operator.ge),
+    ("gt", operator.gt),
+):
+    implements(f"path_n_{_suffix}")(lambda a, b, compare=_compare: compare(len(a[1]), len(b[1])))
+implements("path_npoints")(lambda path: len(path[1]))
+implements("path_isclosed")(lambda path: path[0])
+implements("path_isopen")(lambda path: not path[0])
+implements("path_close")(lambda path: (True, path[1]))
+implements("path_open")(lambda path: (False, path[1]))
+
+
+@implements("path_length")
+def path_length(path: Path) -> float:
+    """The length of all segments."""
+    closed, points = path
+    return reduce(add, (distance(*edge) for edge in _edges(points, closed=closed)), 0.0)
+
+
+@implements("path_area")
+def path_area(path: Path) -> float | None:
+    """What a closed path encloses."""
+    closed, points = path
+    if not closed:
+        return None
+    area = 0.0
+    for (x, y), (next_x, next_y) in chain(_edges(points, closed=False), [(points[-1], points[0])]):
+        area = subtract(add(area, multiply(x, next_y)), multiply(y, next_x))
+    return divide(abs(area), 2.0)
+
+
+@implements("path_inter")
+def path_inter(one: Path, other: Path) -> bool:
+    """Whether two paths meet."""
+    if not overlap(bounds(one[1]), bounds(other[1])):
+        return False
+    return any(
+        crossing(a, b) is not None for a in _edges(one[1], closed=one[0]) for b in _edges(other[1], closed=other[0])
+    )
+
+
+def _least(distances: Iterator[float]) -> float | None:
+    """The least distance; None where there is none at all."""
+    first = next(distances, None)
+    return None if first is None else reduce(lambda best, other: lower(other, best), distances, first)
+
+
+@implements("path_distance")
+def path_distance(one: Path, other: Path) -> float | None:
+    """Between two paths."""
+    return _least(
+        nearest_between(a, b)[0] for a in _edges(one[1], closed=one[0]) for b in _edges(other[1], closed=other[0])
+    )
+
+
+@implements("dist_ppath")
+def dist_ppath(point: Point, path: Path) -> float:
+    """Between a point and a path; 0 for an open path of a single point."""
+    closed, points = path
+    return _least(nearest_on_segment(edge, point)[0] for edge in _edges(points, closed=closed)) or 0.0
+
+
+implements("dist_pathp")(lambda path, point: dist_ppath(point, path))
+
+
+@implements("on_ppath")
+def on_ppath(point: Point, path: Path) -> bool:
+    """Whether a point lies on an open path, or within a closed one."""
+    closed, points = path
+    if closed:
+        return place_in(point, points) != 0
+    return any(
+        same(add(distance(point, start), distance(point, end)), distance(start, end))
+        for start, end in _edges(points, closed=False)
+    )
+
+
+implements("path_contain_pt(path,point)")(lambda path, point: on_ppath(point, path))
+
+
+@implements("path_add")
+def path_add(one: Path, other: Path) -> Path | None:
+    """One open path after another."""
+    return None if one[0] or other[0] else (False, in_a_row(one[1], other[1]))
+
+
+def _each_point(change: Callable[[Point, Point], Point]) -> Callable[[Path, Point], Path]:
+    return lambda path, by: (path[0], frozen(change(point, by) for point in each(path[1])))
+
+
+implements("path_add_pt")(_each_point(moved))
+implements("path_sub_pt")(_each_point(moved_back))
+implements("path_mul_pt")(_each_point(turned))
+implements("path_div_pt")(_each_point(turned_back))
+
+
+@implements("path_poly")
+def path_poly(path: Path) -> Points:
+    """A closed path as a polygon."""
+    if not path[0]:
+        raise QueryError("open path cannot be converted to polygon", "22023")
+    return path[1]
+
+
+# ---------------------------------------------------------------- polygon
+
+implements("poly_npoints")(len)
+implements("poly_box")(bounds)
+implements("poly_path")(lambda polygon: (True, polygon))
+implements("poly_left")(lambda a, b: bounds(a)[0][0] < bounds(b)[1][0])
+implements("poly_overleft")(lambda a, b: bounds(a)[0][0] <= bounds(b)[0][0])
+implements("poly_right")(lambda a, b: bounds(a)[1][0] > bounds(b)[0][0])
+implements("poly_overright")(lambda a, b: bounds(a)[1][0] >= bounds(b)[1][0])
+implements("poly_below")(lambda a, b: bounds(a)[0][1] < bounds(b)[1][1])
+implements("poly_overbelow")(lambda a, b: bounds(a)[0][1] <= bounds(b)[0][1])
+implements("poly_above")(lambda a, b: bounds(a)[1][1] > bounds(b)[0][1])
+implements("poly_overabove")(lambda a, b: bounds(a)[1][1] >= bounds(b)[1][1])
+
+
+@implements("poly_circle")
+def poly_circle(polygon: Points) -> Circle:
+    """The circle around the middle of the points, with their mean distance from it."""
+    x, y = reduce(moved, each(polygon), (0.0, 0.0))
+    count = float(len(polygon))
+    center = (divide(x, count), divide(y, count))
+    return center, divide(reduce(add, (distance(point, center) for point in each(polygon)), 0.0), count)
+
+
+implements("poly_center")(lambda polygon: poly_circle(polygon)[0])
+
+
+@implements("poly_same")
+def poly_same(a: Points, b: Points) -> bool:
+    """Whether two polygons have the same points, from any one on and in either direction."""
+    if len(a) != len(b):
+        return False
+    for start, point in enumerate(b):
+        breathe()
+        if same_point(point, a[0]):
+            ahead = chain(range(start, len(b)), range(start))
+            back = range(start, start - len(b), -1)
+            if any(all(map(same_point, map(b.__getitem__, places), each(a))) for places in (ahead, back)):
+                return True
+    return False
+
+
+@implements("poly_overlap")
+def poly_overlap(a: Points, b: Points) -> bool:
+    """Whether two polygons have a point in common."""
+    if not overlap(bounds(a), bounds(b)):
+        return False
+    if any(crossing(edge, other) is not None for edge in _edges(a) for other in _edges(b)):
+        return True
+    return place_in(a[0], b) != 0 or place_in(b[0], a) != 0
+
+
+@implements("poly_distance")
+def poly_distance(a: Points, b: Points) -> float | None:
+    """Between two polygons."""
+    return 0.0 if poly_overlap(a, b) else path_distance((True, a), (True, b))
+
+
+@implements("poly_contain")
+def poly_contain(outer: Points, inner: Points) -> bool:
+    """Whether a polygon contains another one."""
+    if not box_within(bounds(inner), bounds(outer)):
+        return False
+    return all(_is_inside(start, end, outer) for start, end in _edges(inner))
+
+
+implements("poly_contained")(lambda inner, outer: poly_contain(outer, inner))
+
+
+def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
+    """Whether a segment lies in a polygon.
+
+    Where it crosses an edge or touches it, its parts are asked on their own about the edges that follow, and then the
+    whole goes on there. What is still to be asked: (start, end, number of the next edge, whether it has crossed one).
+    """
+    left = [(start, end, 0, False)]
+    while left:
+        one, other, first, crossed = left.pop()
+        for place in range(first, len(polygon)):
+            breathe()
+            edge = (polygon[place - 1], polygon[place])
+            parts_left: list[Segment] = []
+            if on_segment(one, edge):
+                if on_segment(other, edge):
+                    break
+                parts_left = _beyond(one, other, edge)
+            elif on_segment(other, edge):
+                parts_left = _beyond(other, one, edge)
+            else:
+                found = crossing((one, other), edge)
+                if found is not None:
+                    crossed, parts_left = True, [(other, found), (one, found)]
+            if parts_left:
+                left.append((one, other, place + 1, crossed))
+                left += [(*part, place + 1, False) for part in parts_left]
+                break
+        else:
+            if not crossed and place_in(middle(one, other), polygon) == 0:
+                return False
+    return True
+
+
+def _beyond(touching: Point, other: Point, edge: Segment) -> list[Segment]:
+    """What a segment with one end on an edge has beyond that edge, if it runs along it."""
+    if same_point(touching, edge[0]):
+        ends: tuple[Point, ...] = (edge[1],)
+    else:
+        ends = (edge[0],) if same_point(touching, edge[1]) else edge
+    return [(other, end) for end in ends if on_segment(end, (touching, other))][:1]
+
+
+implements("poly_contain_pt")(lambda polygon, point: place_in(point, polygon) != 0)
+implements("pt_contained_poly")(lambda point, polygon: place_in(point, polygon) != 0)
+
+
+@implements("dist_ppoly")
+def dist_ppoly(point: Point, polygon: Points) -> float:
+    """Between a point and a polygon."""
+    if place_in(point, polygon) != 0:
+        return 0.0
+    edges = chain([(polygon[0], polygon[-1])], _edges(polygon, closed=False))
+    found = _least(nearest_on_segment(edge, point)[0] for edge in edges)
+    assert found is not None, "a polygon has a point"
+    return found
+
+
+implements("dist_polyp")(lambda polygon, point: dist_ppoly(point, polygon))
+
+
+@implements("dist_cpoly")
+def dist_cpoly(circle: Circle, polygon: Points) -> float:
+    """Between a circle and a polygon."""
+    found = subtract(dist_ppoly(circle[0], polygon), circle[1])
+    return 0.0 if found < 0 else found
+
+
+implements("dist_polyc")(lambda polygon, circle: dist_cpoly(circle, polygon))

@@ -1,0 +1,131 @@
+"""jsonb_path_query and its kin, @? and @@.
+
+With `silent`, and always in the operators, errors about the shape of the data give no result. The _tz variants
+compare dates with and without time zone; only they have a context. Source: PostgreSQL 15, table 9.51.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.json.jsonpath import JsonPath
+from shardforge.sql.types.json.long_trees import list_of
+from shardforge.sql.types.values import Jsonb, JsonTree
+
+
+def _evaluator(context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb) -> Evaluator:
+    if not isinstance(variables.value, dict):
+        raise QueryError(
+            '"vars" argument is not an object',
+            "22023",
+            detail='Jsonpath parameters should be encoded as key-value pairs of "vars" object.',
+        )
+    return Evaluator(path, value.value, variables.value, context)
+
+
+@contextmanager
+def _silencing(silent: bool) -> Iterator[None]:
+    """Ends quietly at an error about the data's shape, if asked to."""
+    try:
+        yield
+    except QueryError as error:
+        if not (silent and error.sqlstate.startswith(SUPPRESSIBLE)):
+            raise
+    except RecursionError:
+        raise QueryError("stack depth limit exceeded", "54001") from None
+
+
+def _select(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> list[JsonTree]:
+    """The selected sequence, up to the first error if that was silenced."""
+    evaluator = _evaluator(context, value, path, variables)
+
+    def selected() -> Iterator[JsonTree]:
+        with _silencing(silent):
+            yield from evaluator.run()
+
+    return list_of(selected())
+
+
+@implements("jsonb_path_exists_tz", context=True)
+def path_exists(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> bool | None:
+    """Whether the path selects anything."""
+    evaluator = _evaluator(context, value, path, variables)
+    with _silencing(silent):
+        return evaluator.any_item(path.root)
+    return None
+
+
+@implements("jsonb_path_exists_opr")
+def path_exists_operator(value: Jsonb, path: JsonPath) -> bool | None:
+    """value @? path."""
+    return path_exists(None, value, path, Jsonb({}), True)
+
+
+@implements("jsonb_path_match_tz", context=True)
+def path_match(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> bool | None:
+    """The boolean the path's predicate gives."""
+    found = _select(context, value, path, variables, silent)
+    if len(found) == 1:
+        only = found[0]
+        if isinstance(only, bool) or only is None:
+            return only
+    if silent:
+        return None
+    raise QueryError("single boolean result is expected", "22038")
+
+
+@implements("jsonb_path_match_opr")
+def path_match_operator(value: Jsonb, path: JsonPath) -> bool | None:
+    """value @@ path."""
+    return path_match(None, value, path, Jsonb({}), True)
+
+
+@implements("jsonb_path_query_tz", context=True)
+def path_query(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> Iterator[Jsonb]:
+    """Each selected item."""
+    return map(Jsonb, _select(context, value, path, variables, silent))
+
+
+@implements("jsonb_path_query_array_tz", context=True)
+def path_query_array(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> Jsonb:
+    """The selected items as an array."""
+    return Jsonb(_select(context, value, path, variables, silent))
+
+
+@implements("jsonb_path_query_first_tz", context=True)
+def path_query_first(
+    context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
+) -> Jsonb | None:
+    """The first selected item."""
+    found = _select(context, value, path, variables, silent)
+    return Jsonb(found[0]) if found else None
+
+
+def _without_zone(function: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda *args: function(None, *args)
+
+
+for _name, _function in {
+    "exists": path_exists,
+    "match": path_match,
+    "query": path_query,
+    "query_array": path_query_array,
+    "query_first": path_query_first,
+}.items():
+    implements(f"jsonb_path_{_name}")(_without_zone(_function))

@@ -1,0 +1,155 @@
+"""The jsonpath method .datetime(): dates and times in strings, and how they compare.
+
+Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMethod, compareDatetime).
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.datetime.arithmetic import zone_of
+from shardforge.sql.functions.datetime.parse import Reading
+from shardforge.sql.functions.datetime.template import NodeKind, parse_template
+from shardforge.sql.functions.datetime.zone import time_timetz
+from shardforge.sql.types.datetime.calendar import (
+    USECS_PER_DAY,
+    USECS_PER_SECOND,
+    date_of_julian,
+    days_of,
+    is_valid_julian,
+    month_days,
+)
+from shardforge.sql.types.datetime.text import apply_precision
+
+_DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
+_TIME: Final = (
+    r"(?P<hour>\d+):(?P<minute>\d+):(?P<second>\d+)(?:\.(?P<fraction>\d{1,6}))?"
+    r"(?:(?P<sign>-|\+| \+?)(?P<zone>\d+)(?::(?P<zone_minute>\d+))?)?"
+)
+_FORMATS: Final = tuple(re.compile(rf"{form}\s*", re.ASCII) for form in (_DATE, _TIME, rf"{_DATE}(?:T|\s+){_TIME}"))
+_NAMES: Final = {
+    "date": "date",
+    "time": "time without time zone",
+    "timetz": "time with time zone",
+    "timestamp": "timestamp without time zone",
+    "timestamptz": "timestamp with time zone",
+}
+_YEAR_MAX: Final = 294276
+_DATE_YEAR_MAX: Final = 5874897
+_JULIAN_OF_2000: Final = 2451545
+_QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_OF_TIMES: Final = frozenset("A.M. P.M. AM PM HH HH12 HH24 MI SS MS US SSSS SSSSS FF1 FF2 FF3 FF4 FF5 FF6".split())
+_OF_ZONES: Final = frozenset({"TZH", "TZM"})
+_OF_DAY: Final = ("time", "timetz")
+
+
+class Moment(str):
+    """A date or time, as a string in ISO 8601. `micros`: of the day or since 2000, in local time; `east`: its zone."""
+
+    kind: str
+    micros: int
+    east: int
+
+    @property
+    def type(self) -> str:
+        """What .type() says."""
+        return _NAMES[self.kind]
+
+
+def moment(text: str) -> Moment:
+    """The date or time in a string. Raises: 22031."""
+    for form in _FORMATS:
+        found = form.fullmatch(text)
+        made = None if found is None else _made(found.groupdict())
+        if made is not None:
+            return made
+    raise QueryError(
+        f'datetime format is not recognized: "{text}"',
+        "22031",
+        hint="Use a datetime template argument to specify the input data format.",
+    )
+
+
+def _made(parts: dict[str, str | None]) -> Moment | None:
+    """The moment with these parts; None when one is out of range."""
+    year, month, day, hour, minute, second, zone, zone_minute = (
+        int(parts.get(name) or 0)
+        for name in ("year", "month", "day", "hour", "minute", "second", "zone", "zone_minute")
+    )
+    dated, timed, zoned = "year" in parts, "hour" in parts, parts.get("zone") is not None
+    if dated and not (
+        0 < year <= (_YEAR_MAX if timed else _DATE_YEAR_MAX)
+        and 1 <= month <= 12
+        and 1 <= day <= month_days(year, month)
+    ):
+        return None
+    if hour > 23 or minute > 59 or second > 59 or zone > 15 or zone_minute > 59:
+        return None
+    micros = ((hour * 60 + minute) * 60 + second) * USECS_PER_SECOND + int((parts.get("fraction") or "").ljust(6, "0"))
+    east = (zone * 60 + zone_minute) * (-60 if parts.get("sign") == "-" else 60)
+    days = days_of(year, month, day) if dated else 0
+    return _moment(days * USECS_PER_DAY + micros, east if zoned else None, dated=dated, timed=timed)
+
+
+def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Moment:
+    days, of_day = divmod(micros, USECS_PER_DAY) if dated else (0, micros)
+    year, month, day = date_of_julian(days + _JULIAN_OF_2000)
+    texts = [f"{year if year > 0 else 1 - year:04}-{month:02}-{day:02}"] if dated else []
+    if timed:
+        seconds, fraction = divmod(of_day, USECS_PER_SECOND)
+        clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
+        zone = "" if east is None else f"{'-' if east < 0 else '+'}{abs(east) // 3600:02}:{abs(east) // 60 % 60:02}"
+        texts.append(clock + f".{fraction:06}".rstrip("0").rstrip(".") + zone)
+    made = Moment("T".join(texts) + " BC" * (year <= 0))
+    made.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
+    made.micros, made.east = micros, east or 0
+    return made
+
+
+def moment_by_template(text: str, template: str) -> Moment:
+    """The date or time in a string, of the type that the template's fields make. Raises: 22007, 22008."""
+    for node in each(parse_template(_QUOTED.sub("", template))):
+        if node.kind is not NodeKind.FIELD and node.text not in "-./,':; ":
+            raise QueryError(f'invalid datetime format separator: "{node.text}"', "22007")
+    found = Reading(text, template, standard=True)
+    fields = {node.name for node in each(parse_template(template)) if node.kind is NodeKind.FIELD} - {"FX"}
+    dated, timed = bool(fields - _OF_TIMES - _OF_ZONES), bool(fields & _OF_TIMES)
+    if fields & _OF_ZONES and not timed:
+        raise QueryError("datetime format is zoned but not timed", "22007")
+    if not (dated or timed):
+        raise QueryError("datetime format is not dated and not timed", "22007")
+    if dated and not (
+        is_valid_julian(found.year, found.month) and found.year <= (_YEAR_MAX if timed else _DATE_YEAR_MAX)
+    ):
+        raise QueryError("timestamp out of range" if timed else f'date out of range: "{text}"', "22008")
+    micros = found.local() if dated else found.local() % USECS_PER_DAY
+    return _moment(apply_precision(found.values.get("precision", 6), micros), found.offset, dated=dated, timed=timed)
+
+
+def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | None:
+    """Below, above or 0; None for a time of day and a date. Raises: 0A000 when a zone is needed and none is given."""
+    if (left.kind in _OF_DAY) != (right.kind in _OF_DAY):
+        return None
+    if left.kind.endswith("tz") != right.kind.endswith("tz"):
+        plain, zoned = (right, left) if left.kind.endswith("tz") else (left, right)
+        if context is None:
+            raise QueryError(
+                f"cannot convert value from {plain.kind} to {zoned.kind} without time zone usage",
+                "0A000",
+                hint="Use *_tz() function for time zone support.",
+            )
+    first, second = _moved(left, context), _moved(right, context)
+    return (first > second) - (first < second)
+
+
+def _moved(given: Moment, context: EvalContext | None) -> tuple[int, int]:
+    """(UTC time, seconds west of UTC as far as times of day are ordered by it)"""
+    east = given.east
+    if context is not None and not given.kind.endswith("tz"):
+        of_day = given.kind in _OF_DAY
+        east = -time_timetz(context, given.micros).zone if of_day else zone_of(context).offset_of_local(given.micros)
+    return given.micros - east * USECS_PER_SECOND, -east if given.kind in _OF_DAY else 0

@@ -1,0 +1,287 @@
+"""The regular expression operators (~, ~*, !~, !~*) and functions (regexp_match, regexp_replace, substring ...).
+
+`regex` says what is matched; here is what is done with a match. Positions count characters from 1.
+Source: PostgreSQL 15, src/backend/utils/adt/regexp.c and replace_text_regexp in varlena.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe
+from shardforge.sql.functions.regex.engines import Found
+from shardforge.sql.functions.regex.translate import Regex, compile_regex
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.strings.like import similar_to_escape
+from shardforge.sql.types.values import Array
+
+
+@implements("textregexeq", "nameregexeq")
+def textregexeq(text: str, pattern: str) -> bool:
+    """text ~ pattern."""
+    return compile_regex(pattern).test(text)
+
+
+@implements("textregexne", "nameregexne")
+def textregexne(text: str, pattern: str) -> bool:
+    """text !~ pattern."""
+    return not compile_regex(pattern).test(text)
+
+
+@implements("texticregexeq", "nameicregexeq")
+def texticregexeq(text: str, pattern: str) -> bool:
+    """text ~* pattern."""
+    return compile_regex(pattern, "i").test(text)
+
+
+@implements("texticregexne", "nameicregexne")
+def texticregexne(text: str, pattern: str) -> bool:
+    """text !~* pattern."""
+    return not compile_regex(pattern, "i").test(text)
+
+
+def _without_global(flags: str, function: str) -> str:
+    if "g" in flags:
+        hint = "Use the regexp_matches function instead." if function == "regexp_match()" else ""
+        raise QueryError(f'{function} does not support the "global" option', "22023", hint=hint)
+    return flags
+
+
+def _positive(value: int, name: str) -> None:
+    if value <= 0:
+        raise QueryError(f'invalid value for parameter "{name}": {value}', "22023")
+
+
+# ---------------------------------------------------------------- matches
+
+
+def _row(found: Found, groups: int) -> Array:
+    """The submatches, or the whole match when the expression has none."""
+    return Array(found.groups() if groups else (found[0],))
+
+
+@implements("regexp_match")
+def regexp_match(text: str, pattern: str, flags: str) -> Array | None:
+    """The first match's submatches."""
+    regex = compile_regex(pattern, _without_global(flags, "regexp_match()"))
+    found = regex.search(text, captures=True)
+    return None if found is None else _row(found, regex.groups)
+
+
+implements("regexp_match_no_flags")(lambda text, pattern: regexp_match(text, pattern, ""))
+
+
+@implements("regexp_matches")
+def regexp_matches(text: str, pattern: str, flags: str) -> Iterator[Array]:
+    """The submatches of the first match, or of all with g."""
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
+    for found in regex.matches(text, captures=True):
+        yield _row(found, regex.groups)
+        if "g" not in flags:
+            return
+
+
+implements("regexp_matches_no_flags")(lambda text, pattern: regexp_matches(text, pattern, ""))
+
+
+@implements("regexp_like")
+def regexp_like(text: str, pattern: str, flags: str) -> bool:
+    """Whether there is a match."""
+    return compile_regex(pattern, _without_global(flags, "regexp_like()")).test(text)
+
+
+implements("regexp_like_no_flags")(lambda text, pattern: regexp_like(text, pattern, ""))
+
+
+@implements("regexp_count", "regexp_count_no_flags", "regexp_count_no_start")
+def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
+    """How many matches there are."""
+    _positive(start, "start")
+    regex = compile_regex(pattern, _without_global(flags, "regexp_count()"))
+    return sum(1 for _ in regex.matches(text, start - 1))
+
+
+def _nth_span(regex: Regex, text: str, start: int, n: int, group: int) -> tuple[int, int] | None:
+    if group > regex.groups:
+        return None
+    for count, found in enumerate(regex.matches(text, start - 1, captures=group > 0), 1):
+        if count == n:
+            span = found.span(group)
+            return None if span[0] < 0 else span
+    return None
+
+
+@implements(
+    "regexp_instr",
+    "regexp_instr_no_subexpr",
+    "regexp_instr_no_flags",
+    "regexp_instr_no_endoption",
+    "regexp_instr_no_n",
+    "regexp_instr_no_start",
+)
+def regexp_instr(
+    text: str,
+    pattern: str,
+    start: int = 1,
+    n: int = 1,
+    endoption: int = 0,
+    flags: str = "",
+    group: int = 0,
+) -> int:
+    """Where the n-th match (or its submatch) begins, or just after its end; 0 for none."""
+    _positive(start, "start")
+    _positive(n, "n")
+    if endoption not in (0, 1):
+        raise QueryError(f'invalid value for parameter "endoption": {endoption}', "22023")
+    if group < 0:
+        raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
+    regex = compile_regex(pattern, _without_global(flags, "regexp_instr()"))
+    span = _nth_span(regex, text, start, n, group)
+    return 0 if span is None else span[endoption] + 1
+
+
+@implements(
+    "regexp_substr",
+    "regexp_substr_no_subexpr",
+    "regexp_substr_no_flags",
+    "regexp_substr_no_n",
+    "regexp_substr_no_start",
+)
+def regexp_substr(text: str, pattern: str, start: int = 1, n: int = 1, flags: str = "", group: int = 0) -> str | None:
+    """The n-th match, or its submatch."""
+    _positive(start, "start")
+    _positive(n, "n")
+    if group < 0:
+        raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
+    regex = compile_regex(pattern, _without_global(flags, "regexp_substr()"))
+    span = _nth_span(regex, text, start, n, group)
+    return None if span is None else sliced.cut(text, *span)
+
+
+@implements("textregexsubstr")
+def textregexsubstr(text: str, pattern: str) -> str | None:
+    """substring(text from pattern): the first submatch, or the whole match when there is none."""
+    regex = compile_regex(pattern)
+    found = regex.search(text, captures=True)
+    if found is None:
+        return None
+    part: str | None = found[1 if regex.groups else 0]
+    return part
+
+
+implements("substring(text,text,text)")(
+    lambda text, pattern, escape: textregexsubstr(text, similar_to_escape(pattern, escape))
+)
+
+# ---------------------------------------------------------------- replacing
+
+
+_REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for n in range(1, 10)}}
+"""What a character means behind a backslash."""
+
+
+def _parts(replacement: str) -> Iterator[str | int]:
+    """Its plain texts, and the numbers of the submatches between them: 0 for the whole match."""
+    done = at = 0
+    while (at := sliced.find(replacement, "\\", at)) >= 0:
+        meant = _REFERENCES.get(replacement[at + 1 : at + 2])
+        if meant is not None:
+            if done < at:
+                yield sliced.cut(replacement, done, at)
+            yield meant
+            done = at + 2
+        at += 2
+        breathe()
+    if done < len(replacement):
+        yield sliced.cut(replacement, done, len(replacement))
+
+
+@lru_cache(maxsize=64)
+def _template(replacement: str) -> tuple[Sequence[str | int], bool]:
+    """Its parts, and whether a submatch is among them."""
+    parts = frozen(_parts(replacement))
+    return parts, any(isinstance(part, int) and part for part in parts)
+
+
+def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> Iterator[str]:
+    """The pieces of the text with the n-th match replaced, or every one when n is 0."""
+    template, captures = _template(replacement) if "\\" in replacement else ((replacement,), False)
+    done = 0
+    for count, found in enumerate(regex.matches(text, start, captures=captures), 1):
+        if n and count < n:
+            continue
+        yield sliced.cut(text, done, found.start())
+        for part in template:
+            if isinstance(part, str):
+                yield part
+            elif part <= regex.groups:
+                yield found[part] or ""
+        done = found.end()
+        if n:
+            break
+    yield sliced.cut(text, done, len(text))
+
+
+@implements("textregexreplace", "textregexreplace_noopt")
+def textregexreplace(text: str, pattern: str, replacement: str, flags: str = "") -> str:
+    """regexp_replace: the first match, or all with g."""
+    if flags[:1].isdigit():
+        raise QueryError(
+            f'invalid regular expression option: "{flags[0]}"',
+            "22023",
+            hint="If you meant to use regexp_replace() with a start parameter, cast the fourth argument to "
+            "integer explicitly.",
+        )
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
+    return sliced.grown(_replaced(text, regex, replacement, 0, 0 if "g" in flags else 1))
+
+
+@implements(
+    "textregexreplace_extended",
+    "textregexreplace_extended_no_flags",
+    "textregexreplace_extended_no_n",
+)
+def textregexreplace_extended(
+    text: str, pattern: str, replacement: str, start: int = 1, n: int | None = None, flags: str = ""
+) -> str:
+    """regexp_replace from a start: the n-th match, all with 0; without n the flags decide."""
+    _positive(start, "start")
+    if n is not None and n < 0:
+        raise QueryError(f'invalid value for parameter "n": {n}', "22023")
+    regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
+    wanted = (0 if "g" in flags else 1) if n is None else n
+    return sliced.grown(_replaced(text, regex, replacement, start - 1, wanted))
+
+
+# ---------------------------------------------------------------- splitting
+
+
+@implements("regexp_split_to_table", "regexp_split_to_table_no_flags")
+def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[str]:
+    """What lies between the matches; empty matches at the ends or just after a match do not count."""
+    regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_table()"))
+    return _split(regex, text)
+
+
+@implements("regexp_split_to_array", "regexp_split_to_array_no_flags")
+def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
+    """What lies between the matches, as an array."""
+    regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_array()"))
+    return Array(_split(regex, text))
+
+
+def _split(regex: Regex, text: str) -> Iterator[str]:
+    done = 0
+    for found in regex.matches(text):
+        begin, end = found.span()
+        # Degenerate matches at the ends of the text, or where the last match ended, split nothing.
+        if begin == end and (begin >= len(text) or end <= done):
+            continue
+        yield sliced.cut(text, done, begin)
+        done = end
+    yield sliced.cut(text, done, len(text))

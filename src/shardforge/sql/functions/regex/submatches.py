@@ -1,0 +1,300 @@
+"""Where the groups of a regular expression match, by PostgreSQL's rules.
+
+It is enough to know whether a part of an expression matches a part of the text: the first of two neighbours gets the
+longest text (or, if it prefers that, the shortest) with which the second still matches the rest; of several branches
+the first that matches counts; of a repeated group the last repetition does. A backreference passes for any text until
+its turn comes; if it then differs from its group, the next possibility is tried. The tree has PostgreSQL's shape,
+because its shape decides which parts are neighbours: parts without groups that prefer the same are one part.
+
+    (\\w+?)(?:-(\\w+))?      ->      (\\w+?)  .  ( * ( -  .  (\\w+) ) )
+
+Source: PostgreSQL 15, src/backend/regex/{regcomp,regexec}.c (parseqatom, cdissect).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property, lru_cache
+from typing import Final
+
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each
+from shardforge.sql.functions.regex.engines import Backtracking, Linear, Span, Subject, linear, too_complex
+from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
+
+STEPS_MAX: Final = 10_000_000
+"""Questions to the matchers about one match."""
+_CHARACTERS_A_STEP: Final = 500
+"""RE2 reads so many in the time that it takes to ask it."""
+
+MIXED, _GROUP, _REFERENCE = 4, 8, 16
+"""What a part holds: parts that prefer different things, groups, and backreferences."""
+_PREFERENCE: Final = LONGER | SHORTER
+_ANY_TEXT: Final = Part(".", 0, None)
+_UNSET: Final = (-1, -1)
+
+
+@dataclass(frozen=True, eq=False)
+class Tree:
+    """A part of an expression.
+
+    `kind`: "" for one without groups, "." neighbours, "|" branches, "*" a repetition, "\\" a backreference.
+    """
+
+    kind: str
+    parts: tuple[Part, ...]
+    """What it matches, without regard to groups."""
+    flags: int
+    children: tuple[Tree, ...] = ()
+    group: int = 0
+    quantified: Part = _ANY_TEXT
+    """The bounds of a repetition or a backreference."""
+
+    @cached_property
+    def linear(self) -> Linear | None:
+        """Its parts for RE2, if that knows them."""
+        return linear(_written(self.parts))
+
+
+def _written(parts: tuple[Part, ...]) -> str:
+    texts = []
+    for part in each(parts):
+        atom = "|".join(map(_written, part.branches)) if part.branches else part.text
+        bounds = "" if part.low == part.high == 1 else f"{{{part.low},{'' if part.high is None else part.high}}}"
+        texts.append(f"(?:{atom}){bounds}")
+    return "".join(texts)
+
+
+def _up(flags: int) -> int:
+    return flags & ~_PREFERENCE | (MIXED if flags & _PREFERENCE == _PREFERENCE else 0)
+
+
+def _combined(first: int, second: int) -> int:
+    return _up(first | second) | (first & _PREFERENCE or second & _PREFERENCE)
+
+
+def _times(atom: Tree, low: int, high: int | None) -> tuple[Part, ...]:
+    return atom.parts if low == high == 1 else (Part("", low, high, branches=(atom.parts,)),)
+
+
+def tree_of(branches: Branches) -> Tree:
+    """The branches of an expression, or of a group, as one part."""
+    made = [_branch(branch) for branch in each(branches)]
+    if len(made) == 1:
+        return made[0]
+    flags = LONGER
+    for branch in each(made):
+        flags |= _up(flags | branch.flags)
+    parts = (Part("", branches=tuple(branch.parts for branch in each(made))),)
+    return Tree("|", parts, flags, tuple(made)) if _up(flags) else Tree("", parts, flags)
+
+
+def _branch(parts: tuple[Part, ...]) -> Tree:
+    """Parts in a row. Those before the first that is of interest are one, it is another, and so is the rest."""
+    plain: list[Part] = []
+    preferred = 0
+    for at, part in enumerate(each(parts)):
+        if part.high == 0:
+            continue
+        atom = _atom(part)
+        if not _up(preferred | part.prefers | atom.flags):
+            plain += _times(atom, part.low, part.high)
+            preferred |= part.prefers | atom.flags
+            continue
+        before, middle = Tree("", tuple(plain), preferred), _repeated(atom, part)
+        if at + 1 == len(parts):
+            return _neighbours(before, middle) if plain else middle
+        rest = _branch(parts[at + 1 :])
+        flags = _combined(part.prefers, atom.flags)
+        flags |= _combined(flags, rest.flags)
+        if not plain:
+            return Tree(".", middle.parts + rest.parts, _combined(0, flags), (middle, rest))
+        if not (middle.kind or rest.kind or _up(middle.flags | rest.flags)):
+            last = Tree("", middle.parts + rest.parts, _combined(middle.flags, rest.flags))
+        else:
+            last = Tree(".", middle.parts + rest.parts, flags, (middle, rest))
+        return _neighbours(before, last)
+    return Tree("", tuple(plain), preferred)
+
+
+def _atom(part: Part) -> Tree:
+    if part.reference:
+        return Tree("\\", (_ANY_TEXT,), _REFERENCE, quantified=part)
+    atom = tree_of(part.branches) if part.branches else Tree("", (Part(part.text),), 0)
+    if not part.group:
+        return atom
+    if atom.group:  # ((x))
+        return Tree(".", atom.parts, atom.flags, (atom, Tree("", (), 0)), part.group)
+    return replace(atom, flags=atom.flags | _GROUP, group=part.group)
+
+
+def _neighbours(left: Tree, right: Tree) -> Tree:
+    flags = left.flags | _combined(left.flags, right.flags)
+    return Tree(".", left.parts + right.parts, flags, (left, right))
+
+
+def _repeated(atom: Tree, part: Part) -> Tree:
+    """An atom with its quantifier."""
+    low, high, own = part.low, part.high, atom.flags & (_PREFERENCE | MIXED)
+    flags, parts = _combined(part.prefers, atom.flags), _times(atom, low, high)
+    if part.reference:
+        return replace(atom, flags=flags)
+    if low == high == 1 and (not part.prefers or own in (0, part.prefers)):
+        return atom
+    if not atom.flags & (_GROUP | _REFERENCE):
+        return Tree("", parts, flags)
+    if low > 0 and not atom.flags & _REFERENCE:
+        # Only the last repetition counts, so the others are one part without groups.
+        others = _times(atom, low - 1, None if high is None else high - 1)
+        return Tree(".", parts, flags, (Tree("", others, flags & _PREFERENCE), atom))
+    return Tree("*", parts, flags, (atom,), quantified=part)
+
+
+@lru_cache(maxsize=512)
+def _single(atom: str) -> Backtracking:
+    """The matcher of one character or one constraint."""
+    return Backtracking(atom)
+
+
+class Dissection:
+    """Takes one match apart. Its methods raise 54001 after `STEPS_MAX` steps."""
+
+    def __init__(self, subject: Subject, groups: int) -> None:
+        self._subject = subject
+        self._spans: list[Span] = [_UNSET] * (groups + 1)
+        self._steps = 0
+
+    def spans(self, tree: Tree, begin: int, end: int) -> list[Span] | None:
+        """The match between two places, and its groups; None if its backreferences do not hold."""
+        return [(begin, end), *self._spans[1:]] if self._holds(tree, begin, end) else None
+
+    def _holds(self, tree: Tree, begin: int, end: int) -> bool:
+        """Set the groups of a part that fits between two places, unless its backreferences do not hold there."""
+        if not tree.flags & (_GROUP | _REFERENCE):
+            return True
+        before = self._spans.copy()
+        if not self._divided(tree, begin, end):
+            self._spans = before
+            return False
+        if tree.group:
+            self._spans[tree.group] = (begin, end)
+        return True
+
+    def _divided(self, tree: Tree, begin: int, end: int) -> bool:
+        match tree.kind:
+            case ".":
+                left, right = tree.children
+                before = self._spans
+                for middle in self.ends(left, begin, end):
+                    self._spans = before.copy()
+                    fits = self._fits(right, middle, end)
+                    if fits and self._holds(left, begin, middle) and self._holds(right, middle, end):
+                        return True
+                return False
+            case "|":
+                return any(self._fits(one, begin, end) and self._holds(one, begin, end) for one in tree.children)
+            case "*":
+                return self._repeats(tree, begin, end)
+            case "\\":
+                return self._is_copy(tree.quantified, begin, end)
+        return True
+
+    def _is_copy(self, reference: Part, begin: int, end: int) -> bool:
+        first, last = self._spans[reference.reference]
+        if first == last:
+            return first >= 0 and begin == end
+        count, rest = divmod(end - begin, last - first)
+        if rest or count < reference.low or (reference.high is not None and count > reference.high):
+            return False
+        text, size = self._subject.text, last - first
+        # Copies in a row are equal to themselves, shifted by one copy.
+        return not count or (
+            text.startswith(sliced.cut(text, first, last), begin)
+            and text.startswith(sliced.cut(text, begin, end - size), begin + size)
+        )
+
+    def _repeats(self, tree: Tree, begin: int, end: int) -> bool:
+        """Each repetition takes what it prefers and leaves a rest that fits. The groups are those of the last one."""
+        (atom,) = tree.children
+        low, high, before = tree.quantified.low, tree.quantified.high, self._spans
+        if begin == end:
+            once = (low > 0 or not atom.flags & SHORTER) and self._fits(atom, begin, end)  # rather than not at all
+            return (once and self._holds(atom, begin, end)) or low == 0
+        tried: set[tuple[int, int]] = set()
+        begins, open_ends = [begin], [self.ends(atom, begin, end)]
+        while begins:
+            place, count = next(open_ends[-1], None), len(begins)
+            if place is None:
+                open_ends.pop()
+                begins.pop()
+                continue
+            done = place == end and count >= low
+            # With bounds it matters how many repetitions there have been.
+            state = (place, min(count, low) if high is None else count)
+            moves = place > begins[-1] or count < low
+            if not done and (not moves or state in tried or count == high):
+                continue
+            self._spans = before.copy()
+            if (done or atom.flags & _REFERENCE) and not self._holds(atom, begins[-1], place):
+                continue
+            if done:
+                return True
+            tried.add(state)
+            begins.append(place)
+            open_ends.append(self.ends(atom, place, end))
+        return False
+
+    # ---------------------------------------------------------------- where a part matches
+
+    def _spend(self, steps: int) -> None:
+        self._steps += steps
+        if self._steps > STEPS_MAX:
+            raise too_complex()
+
+    def _fits(self, tree: Tree, begin: int, end: int) -> bool:
+        self._spend(1)
+        if tree.linear is None:
+            return end in self._reached(tree.parts, {begin}, end)
+        return tree.linear.fits(self._subject, begin, end)
+
+    def ends(self, tree: Tree, begin: int, limit: int) -> Iterator[int]:
+        """Where a part that begins at a place may end, what it prefers first."""
+        if tree.linear is None:
+            yield from sorted(self._reached(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
+            return
+        place = tree.linear.longest(self._subject, begin, limit)
+        if tree.flags & SHORTER:
+            for end in range(begin, place + 1):
+                self._spend((end - begin) // _CHARACTERS_A_STEP)
+                if self._fits(tree, begin, end):
+                    yield end
+            return
+        while place >= begin:
+            self._spend(1 + (place - begin) // _CHARACTERS_A_STEP)
+            yield place
+            place = tree.linear.longest(self._subject, begin, place - 1) if place > begin else -1
+
+    def _reached(self, parts: tuple[Part, ...], places: set[int], limit: int) -> set[int]:
+        """Where parts in a row may end that begin at some places.
+
+        This follows all ways at once, for parts that RE2 does not know. `regex` cannot be told where a match has to end
+        without losing sight of the text behind.
+        """
+        for part in parts:
+            for _ in range(part.low):
+                places = self._after(part, places, limit)
+            newest, places, count = places, set(places), part.low
+            while newest and count != part.high:
+                newest = self._after(part, newest, limit) - places
+                places |= newest
+                count += 1
+        return places
+
+    def _after(self, part: Part, places: set[int], limit: int) -> set[int]:
+        """Where an atom may end that begins at some places."""
+        self._spend(1 + len(places))
+        if part.branches:
+            return set().union(*(self._reached(branch, places, limit) for branch in part.branches))
+        ends = (_single(part.text).end_from(self._subject.text, place) for place in places)
+        return {end for end in ends if 0 <= end <= limit}

@@ -1,0 +1,275 @@
+"""LIKE, ILIKE and the translation of SIMILAR TO patterns into regular expressions.
+
+% stands for any run of characters, _ for one, a backslash for the next character itself; ILIKE takes no heed of case.
+Source: PostgreSQL 15, src/backend/utils/adt/{like,like_match}.c and similar_escape_internal in regexp.c.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+
+from shardforge.errors import QueryError
+from shardforge.letters import lower
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.yielding import breathe, each
+from shardforge.sql.functions.regex.engines import compiled, escaped
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.types import encodings
+
+Matcher = Callable[[str], object]
+COMPARED_AT_ONCE = 500_000
+"""Characters of a pattern that are compared with a text in some two milliseconds."""
+_PARTS = re.compile(r"(%{1,8192})|(_)|\\(.)|([^%_\\]{1,8192})", re.DOTALL)
+"""A longer run is several parts, so that no match takes long."""
+
+
+@lru_cache(maxsize=1024)
+def like_matcher(pattern: str) -> Matcher:
+    """A function that is true of the texts LIKE `pattern`.
+
+    What stands between two % takes the first place where it fits, for good: whatever follows, a later place would not
+    match more. So a text is read once, however many % there are.
+    """
+    if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
+        return _unfinished(sliced.cut(pattern, 0, len(pattern) - 1))
+    pieces = Pile([_Piece()])
+    for part in _PARTS.finditer(pattern):
+        breathe()
+        many, one, escaped, plain = part.groups(default="")
+        if many:
+            pieces.append(_Piece())
+        else:
+            pieces[-1].add(escaped or plain, any_character=bool(one))
+    head, tail = pieces[0], pieces[-1]
+    inner = Pile(piece for piece in each(pieces) if piece.length and piece is not head and piece is not tail)
+    if not all(piece.literal for piece in each(pieces)):
+        return head.expression().fullmatch if len(pieces) == 1 else _with_any(head, inner, tail)
+    if len(pieces) == 1:
+        return partial(operator.eq, head.text)
+    return _with_literals(head.text, frozen(piece.text for piece in each(inner)), tail.text)
+
+
+class _Piece:
+    """What stands between two % of a pattern."""
+
+    __slots__ = ("_parts", "length", "literal")
+
+    def __init__(self) -> None:
+        self.length = 0
+        self.literal = True
+        """Without a _, so that `text` is what it matches."""
+        self._parts: list[str] = Pile()
+        """Texts, and an empty one for each _."""
+
+    def add(self, text: str, *, any_character: bool) -> None:
+        """The next part of the pattern: a text, or a _."""
+        self.literal = self.literal and not any_character
+        self.length += len(text) or 1
+        self._parts.append(text)
+
+    @property
+    def text(self) -> str:
+        """It without its _."""
+        return sliced.enclosed("", self._parts, "", "")
+
+    def expression(self) -> re.Pattern[str]:
+        """It matches texts of one length only, so nothing in it is tried twice."""
+        return compiled(sliced.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
+
+    def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
+        """Finds its first place between two others. It may be compared at each, so a long text takes many turns."""
+        search, more, step = self.expression().search, self.length - 1, max(1, COMPARED_AT_ONCE // self.length)
+
+        def in_steps(text: str, start: int, end: int) -> re.Match[str] | None:
+            while end - start > step + more:
+                found = search(text, start, start + step + more)
+                if found is not None:
+                    return found
+                start += step
+                breathe()
+            return search(text, start, end)
+
+        return in_steps
+
+
+def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
+    """The matcher of `head%inner%...%tail`."""
+    if not inner and not head:
+        return lambda text: text.endswith(tail)
+    if not inner and not tail:
+        return lambda text: text.startswith(head)
+    if len(inner) == 1 and not head and not tail:
+        only = inner[0]
+        return lambda text: only in text if len(text) <= sliced.PIECE else sliced.find(text, only) >= 0
+    begin, rest = len(head), len(tail)
+
+    def match(text: str) -> bool:
+        at, end = begin, len(text) - rest
+        if at > end or not text.startswith(head) or not text.endswith(tail):
+            return False
+        for part in inner:
+            at = text.find(part, at, end) if end <= sliced.PIECE else sliced.find(text, part, at)
+            if not 0 <= at <= end - len(part):
+                return False
+            at += len(part)
+        return True
+
+    return match
+
+
+def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
+    """The same where some piece has a _."""
+    begins, ends = head.expression().match, tail.expression().match
+    searches = frozen(piece.search() for piece in each(inner))
+    if len(searches) == 1 and not head.length and not tail.length:
+        only = searches[0]
+        return lambda text: only(text, 0, len(text))
+
+    def match(text: str) -> bool:
+        at, end = head.length, len(text) - tail.length
+        if at > end or begins(text) is None or ends(text, end) is None:
+            return False
+        for search in searches:
+            found = search(text, at, end)
+            if found is None:
+                return False
+            at = found.end()
+        return True
+
+    return match
+
+
+def _unfinished(pattern: str) -> Matcher:
+    """For a pattern that a lone escape character ends: an error for a text that gets that far, else no match."""
+    reaches = like_matcher(sliced.enclosed("", [pattern], "", "_%"))
+
+    def match(text: str) -> bool:
+        if reaches(text):
+            raise QueryError("LIKE pattern must not end with escape character", "22025")
+        return False
+
+    return match
+
+
+@implements("textlike", "namelike")
+def textlike(text: str, pattern: str) -> bool:
+    """text LIKE pattern."""
+    return bool(like_matcher(pattern)(text))
+
+
+@implements("textnlike", "namenlike")
+def textnlike(text: str, pattern: str) -> bool:
+    """text NOT LIKE pattern."""
+    return not like_matcher(pattern)(text)
+
+
+@implements("texticlike", "nameiclike")
+def texticlike(text: str, pattern: str) -> bool:
+    """text ILIKE pattern."""
+    return bool(like_matcher(lower(pattern))(lower(text)))
+
+
+@implements("texticnlike", "nameicnlike")
+def texticnlike(text: str, pattern: str) -> bool:
+    """text NOT ILIKE pattern."""
+    return not like_matcher(lower(pattern))(lower(text))
+
+
+def _characters(data: bytes) -> str:
+    """One for each byte."""
+    if len(data) <= sliced.PIECE:
+        return data.decode("latin-1")
+    return sliced.grown(map(_characters, sliced.slices(data, sliced.PIECE)))
+
+
+@implements("bytealike")
+def bytealike(data: bytes, pattern: bytes) -> bool:
+    """bytea LIKE bytea, byte by byte."""
+    return textlike(_characters(data), _characters(pattern))
+
+
+@implements("byteanlike")
+def byteanlike(data: bytes, pattern: bytes) -> bool:
+    """bytea NOT LIKE bytea."""
+    return not bytealike(data, pattern)
+
+
+def _check_escape(escape: str) -> None:
+    if len(escape) > 1:
+        raise QueryError("invalid escape string", "22025", hint="Escape string must be empty or one character.")
+
+
+@implements("like_escape")
+def like_escape(pattern: str, escape: str) -> str:
+    """The pattern with a backslash as its escape character."""
+    _check_escape(escape)
+    if escape == "\\":
+        return pattern
+    if not escape:
+        return sliced.replaced(pattern, "\\", "\\\\")
+    out = ""
+    after_escape = False
+    for char in each(pattern):
+        if char == escape and not after_escape:
+            out += "\\"
+            after_escape = True
+        else:
+            out += "\\\\" if char == "\\" and not after_escape else char
+            after_escape = False
+    return out
+
+
+@implements("like_escape_bytea")
+def like_escape_bytea(pattern: bytes, escape: bytes) -> bytes:
+    """The pattern with a backslash as its escape byte."""
+    return encodings.encode(like_escape(_characters(pattern), _characters(escape)), "LATIN1")
+
+
+# ---------------------------------------------------------------- SIMILAR TO
+
+_SIMILAR = {"%": ".*", "_": ".", "(": "(?:", "\\": "\\\\", ".": "\\.", "^": "\\^", "$": "\\$"}
+
+
+@implements("similar_to_escape_2")
+def similar_to_escape(pattern: str, escape: str) -> str:
+    """The regular expression of a SIMILAR TO pattern with this escape character (none when empty)."""
+    _check_escape(escape)
+    out = "^(?:"
+    after_escape = in_class = False
+    separators = 0
+    for char in each(pattern):
+        if after_escape:
+            if char == '"' and not in_class:
+                if separators > 1:
+                    raise QueryError(
+                        "SQL regular expression may not contain more than two escape-double-quote separators",
+                        "2200C",
+                    )
+                out += "){1,1}?(" if separators == 0 else "){1,1}(?:"
+                separators += 1
+            else:
+                out += "\\" + char
+            after_escape = False
+        elif char == escape:
+            after_escape = True
+        elif in_class:
+            out += "\\\\" if char == "\\" else char
+            in_class = char != "]"
+        else:
+            out += _SIMILAR.get(char, char)
+            in_class = char == "["
+    out += ")$"
+    return out
+
+
+implements("similar_to_escape_1")(lambda pattern: similar_to_escape(pattern, "\\"))
+
+
+@implements("similar_escape")
+def similar_escape(pattern: str | None, escape: str | None) -> str | None:
+    """The older form: a NULL escape character is a backslash."""
+    return None if pattern is None else similar_to_escape(pattern, "\\" if escape is None else escape)

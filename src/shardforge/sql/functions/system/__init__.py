@@ -1,0 +1,1 @@
+"""Functions that ask the session or the catalog."""

@@ -1,0 +1,234 @@
+"""Dictionaries of text search: what makes a word a lexeme, by a template and options.
+
+A word goes to the dictionaries of its kind, one after the other, until one knows it. A filtering one, such as
+`unaccent`, hands a changed word on.
+Source: PostgreSQL 15, src/backend/tsearch/{dict_simple,dict_synonym,ts_parse}.c, src/backend/snowball/dict_snowball.c,
+contrib/unaccent.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import cache, lru_cache
+from importlib import import_module
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.letters import folded
+from shardforge.scheduler.yielding import on_thread
+from shardforge.sql.functions.contrib.fuzzystrmatch import unaccent
+from shardforge.sql.pgdata import stop_words
+
+Options: TypeAlias = tuple[tuple[str, str], ...]
+Files: TypeAlias = tuple[tuple[str, str], ...]
+"""(name, contents) of the files that options name, but for those that PostgreSQL brings."""
+Definition: TypeAlias = tuple[str, Options, Files]
+"""(template, options, files)."""
+
+
+class Found(NamedTuple):
+    """What a dictionary makes of a word that it knows. `lexeme`: "" for one that is left out."""
+
+    lexeme: str
+    prefix: bool = False
+    """Whether a query means all words that begin so."""
+    passed_on: bool = False
+    """Whether it is a word for the next dictionary."""
+
+
+Dictionary: TypeAlias = Callable[[str], "Found | None"]
+"""None: it does not know the word."""
+
+_LEFT_OUT: Final = Found("")
+_STEMMED_MAX: Final = 1000
+"""Bytes of a word: longer ones are no words of a language."""
+_FILE_NAME: Final = re.compile("[a-z0-9_]*")
+_ENDINGS: Final = {"stopwords": ".stop", "synonyms": ".syn", "rules": ".rules"}
+"""Of the files that these options name."""
+_SYNONYMS: Final = "postgres pgsql\npostgresql pgsql\npostgre pgsql\ngogle googl\nindices index*\n"
+"""PostgreSQL's example: `synonym_sample`."""
+
+
+def _missing_file(kind: str, name: str) -> QueryError:
+    return QueryError(
+        f'could not open {kind} file "{name}": No such file or directory',
+        "F0000",
+        hint="Put it into the folder tsearch_data of the node's data directory.",
+    )
+
+
+def file_names(options: Options) -> list[str]:
+    """The files that options name. Raises: 22023."""
+    found = []
+    for option, name in options:
+        if option in _ENDINGS:
+            if not _FILE_NAME.fullmatch(name):
+                raise QueryError(f'invalid text search configuration file name "{name}"', "22023")
+            found.append(name + _ENDINGS[option])
+    return found
+
+
+def _stop_words(name: str, files: Files) -> frozenset[str]:
+    own = dict(files).get(f"{name}.stop")
+    if own is not None:
+        return frozenset(folded(words[0]) for line in own.splitlines() if (words := line.split()))
+    found = stop_words().get(name)
+    if found is None:
+        raise _missing_file("stop-word", f"{name}.stop")
+    return found
+
+
+def _boolean(name: str, value: str) -> bool:
+    if value.lower() not in ("true", "on", "1", "false", "off", "0"):
+        raise QueryError(f"{name} requires a Boolean value", "42601")
+    return value.lower() in ("true", "on", "1")
+
+
+def _read(options: Options, known: dict[str, str], what: str) -> dict[str, str]:
+    """The options by name. `known`: how messages write the names, "" for one that may come twice. Raises: 22023."""
+    found: dict[str, str] = {}
+    for name, value in options:
+        if name not in known:
+            raise QueryError(f'unrecognized {what} parameter: "{name}"', "22023")
+        if name in found and known[name]:
+            raise QueryError(f"multiple {known[name]} parameters", "22023")
+        found[name] = value
+    return found
+
+
+def _simple(options: Options, files: Files) -> Dictionary:
+    given = _read(options, {"stopwords": "StopWords", "accept": "Accept"}, "simple dictionary")
+    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    accepts = _boolean("accept", given["accept"]) if "accept" in given else True
+
+    def find(word: str) -> Found | None:
+        lower = folded(word)
+        if not lower or lower in stop:
+            return _LEFT_OUT
+        return Found(lower) if accepts else None
+
+    return find
+
+
+@cache
+def _stemmer(language: str) -> Callable[[str], str]:
+    try:
+        # It brings all its languages: to load them takes a quarter of a second on a slow machine.
+        stem: Callable[[str], str] = on_thread(import_module, "snowballstemmer").stemmer(language).stemWord
+    except KeyError:
+        message = f'no Snowball stemmer available for language "{language}" and encoding "UTF8"'
+        raise QueryError(message, "42704") from None
+    return stem
+
+
+def _snowball(options: Options, files: Files) -> Dictionary:
+    given = _read(options, {"stopwords": "StopWords", "language": "Language"}, "Snowball")
+    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    if "language" not in given:
+        raise QueryError("missing Language parameter", "22023")
+    stem = _stemmer(given["language"].lower())
+
+    def find(word: str) -> Found:
+        lower = folded(word)
+        if len(word) > _STEMMED_MAX:
+            return Found(lower)
+        return _LEFT_OUT if not lower or lower in stop else Found(stem(lower))
+
+    return find
+
+
+def _synonym(options: Options, files: Files) -> Dictionary:
+    given = _read(options, {"synonyms": "", "casesensitive": ""}, "synonym")
+    if "synonyms" not in given:
+        raise QueryError("missing Synonyms parameter", "22023")
+    sensitive = "casesensitive" in given and _boolean("casesensitive", given["casesensitive"])
+    name = given["synonyms"]
+    text = dict(files).get(f"{name}.syn", _SYNONYMS if name == "synonym_sample" else None)
+    if text is None:
+        raise _missing_file("synonym", f"{name}.syn")
+    known: dict[str, str] = {}
+    for line in text.splitlines():
+        words = (line if sensitive else folded(line)).split()
+        if len(words) > 1:
+            known.setdefault(words[0], words[1])
+
+    def find(word: str) -> Found | None:
+        found = known.get(word if sensitive else folded(word))
+        return None if found is None else Found(found.removesuffix("*"), prefix=found.endswith("*"))
+
+    return find
+
+
+def _unaccent(options: Options, files: Files) -> Dictionary:
+    given = _read(options, {"rules": "Rules"}, "Unaccent")
+    if "rules" not in given:
+        raise QueryError("missing Rules parameter", "22023")
+    own = dict(files).get(f"{given['rules']}.rules")
+    if own is None and given["rules"] != "unaccent":
+        raise _missing_file("unaccent", f"{given['rules']}.rules")
+    change = unaccent if own is None else _replacing(own)
+
+    def find(word: str) -> Found | None:
+        found = change(word)
+        return None if found == word else Found(found, passed_on=True)
+
+    return find
+
+
+def _replacing(rules: str) -> Callable[[str], str]:
+    """What puts the second word of each line in place of the first, or nothing where there is none."""
+    known: dict[str, str] = {}
+    for line in rules.splitlines():
+        words = line.split()
+        if 0 < len(words) < 3:
+            known.setdefault(words[0], "".join(words[1:]))
+    if not known:
+        return lambda text: text
+    longest_first = sorted(known, key=len, reverse=True)
+    pattern = re.compile("|".join(map(re.escape, longest_first)))
+    return lambda text: pattern.sub(lambda found: known[found[0]], text)
+
+
+_TEMPLATES: Final = {"simple": _simple, "snowball": _snowball, "synonym": _synonym, "unaccent": _unaccent}
+
+
+@lru_cache(maxsize=256)
+def dictionary(definition: Definition) -> Dictionary:
+    """The dictionary of a definition. Raises: 22023, 42601, 42704, F0000 for what is wrong in its options."""
+    template, options, files = definition
+    if template not in _TEMPLATES:
+        raise unsupported(f"text search template {template}")
+    file_names(options)
+    return _TEMPLATES[template](options, files)
+
+
+class Dictionaries:
+    """Those that the tokens of one kind go to. What they find is kept by the object, so there is one for the same."""
+
+    __slots__ = ("_each",)
+
+    def __init__(self, each: Iterable[Dictionary]) -> None:
+        self._each = tuple(each)
+
+    def look_up(self, word: str) -> Found | None:
+        """What the first one finds that knows the word; None when none does."""
+        for look_up in self._each:
+            found = look_up(word)
+            if found is not None and not found.passed_on:
+                return found
+            if found is not None:
+                word = found.lexeme
+        return None
+
+
+@lru_cache(maxsize=256)
+def dictionaries(definitions: tuple[Definition, ...]) -> Dictionaries:
+    """The dictionaries of these definitions, in this order."""
+    return Dictionaries(map(dictionary, definitions))
+
+
+@lru_cache(maxsize=65536)
+def found_by(known: Dictionaries, word: str) -> Found | None:
+    """`known.look_up(word)`, which texts ask for again and again."""
+    return known.look_up(word)

@@ -1,0 +1,448 @@
+"""Making tsvectors and tsqueries, changing and matching them.
+
+Source: PostgreSQL 15, src/backend/tsearch/to_tsany.c, utils/adt/{tsvector_op,tsquery_op,tsquery_cleanup}.c.
+"""
+
+from __future__ import annotations
+
+import json
+import operator
+from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
+from functools import lru_cache, reduce
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import breathe, each
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.textsearch.match import matches
+from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, lexemes, words
+from shardforge.sql.types.json.windows import decoded
+from shardforge.sql.types.textsearch import (
+    POSITION_MAX,
+    TOKENS_MAX,
+    WEIGHTS,
+    Both,
+    Not,
+    Query,
+    TsVector,
+    Word,
+    check_query_size,
+    format_query,
+    parse_query,
+    read_query,
+    vector_of,
+)
+from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.sql.types.values import Array, Jsonb
+
+_STOP: Final = Word("")
+"""Stands for a word that the dictionary leaves out."""
+QUERIES_MAX: Final = 256
+REMEMBERED_MAX: Final = 1_000
+"""Characters of a text whose query is remembered."""
+
+
+def with_configuration(name: str, make: Callable[..., Any], *variants: str) -> None:
+    """Implement the function of PostgreSQL that takes a configuration, and the one that takes the session's."""
+
+    def by_oid(context: EvalContext, oid: int, *args: Any) -> Any:
+        return make(configuration(context, oid), *args)
+
+    def by_default(context: EvalContext, *args: Any) -> Any:
+        return make(configuration(context, current(context)), *args)
+
+    implements(*(f"{name}_byid{variant}" for variant in ("", *variants)), context=True)(by_oid)
+    implements(*(f"{name}{variant}" for variant in ("", *variants)), context=True)(by_default)
+
+
+# ---------------------------------------------------------------- vectors
+
+
+def to_tsvector(config: Configuration, text: str) -> TsVector:
+    """The lexemes of a text."""
+    return vector_of((lexeme, (min(at, POSITION_MAX) << 2,)) for lexeme, at in lexemes(config, text))
+
+
+_KINDS: Final = ("string", "numeric", "boolean", "key")
+
+
+class Number(str):
+    """A number of a json document, as it is written there."""
+
+
+def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
+    """The parts of a document that are of these kinds, in order."""
+    breathe()
+    if isinstance(tree, Decimal | Number):
+        if "numeric" in kinds:
+            yield f"{tree:f}" if isinstance(tree, Decimal) else str(tree)
+    elif isinstance(tree, str):
+        if "string" in kinds:
+            yield tree
+    elif isinstance(tree, bool):
+        if "boolean" in kinds:
+            yield "true" if tree else "false"
+    elif isinstance(tree, dict | Pairs):
+        for name, item in tree.items() if isinstance(tree, dict) else tree.members:
+            if "key" in kinds:
+                yield name
+            yield from _texts(item, kinds)
+    elif isinstance(tree, list | tuple):
+        for item in tree:
+            yield from _texts(item, kinds)
+
+
+class Pairs(NamedTuple):
+    """An object of a json document, whose names are in the order in which they are written, and may come twice."""
+
+    members: list[tuple[str, Any]]
+
+
+def _wanted(flags: Jsonb) -> frozenset[str]:
+    """The kinds that a filter asks for. Raises: 22023."""
+    if isinstance(flags.value, dict):
+        raise QueryError("wrong flag type, only arrays and scalars are allowed", "22023")
+    found: set[str] = set()
+    hint = 'Possible values are: "string", "numeric", "boolean", "key", and "all".'
+    for flag in flags.value if isinstance(flags.value, list | tuple) else [flags.value]:
+        if not isinstance(flag, str):
+            raise QueryError("flag array element is not a string", "22023", hint=hint)
+        if abridged(flag).lower() not in (*_KINDS, "all"):
+            raise QueryError(f'wrong flag in flag array: "{abridged(flag)}"', "22023", hint=hint)
+        found.update(_KINDS if flag.lower() == "all" else (flag.lower(),))
+    return frozenset(found)
+
+
+def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVector:
+    """The lexemes of parts of a document. A position is left free after each part, so that no phrase spans two."""
+
+    def entries() -> Iterator[tuple[str, tuple[int]]]:
+        at = 0
+        for text in _texts(tree, kinds):
+            place, any_found = 0, False
+            for word, place in words(config, text):
+                if word.lexeme:
+                    any_found = True
+                    yield word.lexeme, (min(at + place, POSITION_MAX) << 2,)
+            at += place + any_found
+
+    return vector_of(entries())
+
+
+def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb) -> TsVector:
+    """The lexemes of what the flags name."""
+    return _of_tree(config, document.value, _wanted(flags))
+
+
+def read_json(document: str) -> Any:
+    """A json document with its numbers, and the names of its objects, as they are written."""
+    return decoded(json.JSONDecoder(parse_float=Number, parse_int=Number, object_pairs_hook=Pairs), document)
+
+
+def json_to_tsvector(config: Configuration, document: str, flags: Jsonb) -> TsVector:
+    """The same of json, whose parts are as they are written."""
+    return _of_tree(config, read_json(document), _wanted(flags))
+
+
+_STRINGS: Final = Jsonb("string")
+
+
+def strings_of_jsonb(config: Configuration, document: Jsonb) -> TsVector:
+    """The lexemes of all strings in a document."""
+    return jsonb_to_tsvector(config, document, _STRINGS)
+
+
+def _last(vector: TsVector) -> int:
+    return max((place >> 2 for _, places in each(vector) for place in places), default=0)
+
+
+def strings_of_json(config: Configuration, document: str) -> TsVector:
+    """The same of json."""
+    return json_to_tsvector(config, document, _STRINGS)
+
+
+with_configuration("to_tsvector", to_tsvector)
+with_configuration("jsonb_to_tsvector", jsonb_to_tsvector)
+with_configuration("json_to_tsvector", json_to_tsvector)
+with_configuration("jsonb_string_to_tsvector", strings_of_jsonb)
+with_configuration("json_string_to_tsvector", strings_of_json)
+implements("get_current_ts_config", context=True)(current)
+
+
+@implements("tsvector_concat")
+def concat(vector: TsVector, other: TsVector) -> TsVector:
+    """Both, the places of the other behind those of the first."""
+    shift = _last(vector)
+    moved = (
+        (lexeme, [min((place >> 2) + shift, POSITION_MAX) << 2 | place & 3 for place in places])
+        for lexeme, places in other
+    )
+    return vector_of(chain(vector, moved))
+
+
+def _weight(letter: str) -> int:
+    found = WEIGHTS.find(letter.upper()) if letter else -1
+    if found < 0:
+        raise QueryError(f"unrecognized weight: {ord(letter[:1] or chr(0))}", "XX000")
+    return found
+
+
+@implements("tsvector_setweight")
+def setweight(vector: TsVector, letter: str) -> TsVector:
+    """All places with another weight."""
+    weight = _weight(letter)
+    return frozen((lexeme, tuple(place & ~3 | weight for place in places)) for lexeme, places in each(vector))
+
+
+@implements("tsvector_setweight_by_filter")
+def setweight_of(vector: TsVector, letter: str, wanted: Array) -> TsVector:
+    """The places of some lexemes with another weight."""
+    chosen = wanted.members(None)
+    return frozen(new if new[0] in chosen else old for old, new in zip(vector, setweight(vector, letter), strict=True))
+
+
+@implements("tsvector_filter")
+def ts_filter(vector: TsVector, letters: Array) -> TsVector:
+    """The places with these weights only."""
+    if None in letters.elements:
+        raise QueryError("weight array may not contain nulls", "22004")
+    weights = {_weight(letter) for letter in letters.elements}
+    kept = ((lexeme, tuple(place for place in places if place & 3 in weights)) for lexeme, places in each(vector))
+    return frozen((lexeme, places) for lexeme, places in kept if places)
+
+
+implements("tsvector_strip")(lambda vector: frozen((lexeme, ()) for lexeme, _ in vector))
+implements("tsvector_length")(len)
+implements("tsvector_delete_str")(lambda vector, gone: frozen(entry for entry in vector if entry[0] != gone))
+implements("tsvector_delete_arr")(lambda vector, gone: frozen(e for e in vector if e[0] not in gone.members(None)))
+implements("tsvector_to_array")(lambda vector: Array(lexeme for lexeme, _ in vector))
+
+
+@implements("array_to_tsvector")
+def array_to_tsvector(array: Array) -> TsVector:
+    """The lexemes of an array, without places."""
+    if None in array.elements:
+        raise QueryError("lexeme array may not contain nulls", "22004")
+    if "" in array.elements:
+        raise QueryError("lexeme array may not contain empty strings", "2200F")
+    return vector_of((lexeme, ()) for lexeme in array.elements)
+
+
+@implements("tsvector_unnest")
+def unnest(vector: TsVector) -> Iterator[tuple[str, Array | None, Array | None]]:
+    """(lexeme, positions, weights)."""
+    for lexeme, places in vector:
+        positions = Array(place >> 2 for place in places) if places else None
+        yield lexeme, positions, Array(WEIGHTS[place & 3] for place in places) if places else None
+
+
+for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
+    implements(f"tsvector_{_name}", f"tsquery_{_name}")(getattr(operator, _name))
+
+# ---------------------------------------------------------------- queries
+
+
+def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
+    """(the tree without words that are left out, what they add to the distance on its left, and on its right)."""
+    if isinstance(tree, Word):
+        breathe()
+        return (None if tree is _STOP else tree), 0, 0
+    if isinstance(tree, Not):
+        inner, left, right = _cleaned(tree.arg)
+        return (None if inner is None else Not(inner)), left, right
+    one, one_left, one_right = _cleaned(tree.left)
+    other, other_left, other_right = _cleaned(tree.right)
+    phrase, distance = tree.op == "<>", tree.distance
+    if one is None and other is None:
+        both = one_left + distance + other_left if phrase else max(one_left, other_left)
+        return None, both, both
+    if one is None:
+        return other, one_left + distance + other_left if phrase else other_left, other_right
+    if other is None:
+        return one, one_left, one_right + distance + other_right if phrase else one_right
+    if phrase:
+        return tree._replace(left=one, right=other, distance=distance + one_right + other_left), one_left, other_right
+    return tree._replace(left=one, right=other), 0, 0
+
+
+def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
+    """Words one behind the other; in a phrase, as far apart as they are in the text."""
+    if not parts:
+        return _STOP
+    tree, last = parts[0]
+    for part, at in parts[1:]:
+        breathe()
+        tree = Both(op, tree, part, at - last if op == "<>" else 0)
+        last = at
+    return tree
+
+
+def _words(config: Configuration, text: str, weights: int = 0, prefix: bool = False) -> list[tuple[Query, int]]:
+    found = ((Word(w.lexeme, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme)
+    some: list[tuple[Query, int]] = list(islice(found, TOKENS_MAX // 2 + 1))
+    check_query_size(2 * len(some) - 1)
+    return some
+
+
+def _finished(tree: Query | None) -> str:
+    return "" if tree is None else format_query(_cleaned(tree)[0])
+
+
+def to_tsquery(config: Configuration, text: str) -> str:
+    """A query whose words are made lexemes; what is one word in it may be several. Raises: 42601."""
+    return _finished(
+        read_query(text, lambda word, weights, prefix: _joined(_words(config, word, weights, prefix), "<>"))
+    )
+
+
+def plainto_tsquery(config: Configuration, text: str) -> str:
+    """All words of a text."""
+    return _finished(_joined(_words(config, text), "&"))
+
+
+def phraseto_tsquery(config: Configuration, text: str) -> str:
+    """The words of a text, one behind the other."""
+    return _finished(_joined(_words(config, text), "<>"))
+
+
+_WEB_OR: Final = TokenPattern(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)")
+_WEB_OPERAND: Final = TokenPattern(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|([^\s"][^\s"!&|()<:]*+))')
+"""Signs that mean something in a tsquery end a word, and count as blanks."""
+_NEGATIONS_MAX: Final = 32
+
+
+def websearch_to_tsquery(config: Configuration, text: str) -> str:
+    """As search engines read it: "a phrase", or, -not. Nothing is an error."""
+    found: list[list[Query]] = [[]]
+    at = count = 0
+    while part := _WEB_OPERAND.match(text, at):
+        breathe()
+        before, phrase, word = (group_of(part, number) for number in (1, 2, 3))
+        minuses = sliced.count(before, "-")
+        negations = minuses if minuses <= _NEGATIONS_MAX else minuses % 2
+        at, count = part.end(), count + 2 + negations
+        check_query_size(count - 1)
+        tree = _joined(_words(config, phrase or word), "<>")
+        for _ in range(negations):
+            tree = Not(tree)
+        found[-1].append(tree)
+        if alternative := _WEB_OR.match(text, at):
+            at = alternative.end()
+            found.append([])
+    every = [reduce(lambda left, right: Both("&", left, right), parts) for parts in found if parts]
+    return _finished(reduce(lambda left, right: Both("|", left, right), every) if every else None)
+
+
+def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
+    """PostgreSQL computes a constant query once. Here each row asks for it, and gets the one of the row before."""
+    remembered = lru_cache(QUERIES_MAX)(make)
+
+    def made(config: Configuration, text: str) -> str:
+        return (remembered if len(text) <= REMEMBERED_MAX else make)(config, text)
+
+    return made
+
+
+for _source, _make in {
+    "to_tsquery": to_tsquery,
+    "plainto_tsquery": plainto_tsquery,
+    "phraseto_tsquery": phraseto_tsquery,
+    "websearch_to_tsquery": websearch_to_tsquery,
+}.items():
+    with_configuration(_source, _remembering(_make))
+
+
+def _combined(op: str) -> Callable[..., str]:
+    def combine(left: str, right: str, distance: int = 1) -> str:
+        one, other = parse_query(left), parse_query(right)
+        if one is None or other is None:
+            return right if one is None else left
+        if not 0 <= distance <= POSITION_MAX:
+            raise QueryError(
+                f"distance in phrase operator must be an integer value between zero and {POSITION_MAX} inclusive",
+                "22023",
+            )
+        return format_query(Both(op, one, other, distance if op == "<>" else 0))
+
+    return combine
+
+
+implements("tsquery_and")(_combined("&"))
+implements("tsquery_or")(_combined("|"))
+implements("tsquery_phrase", "tsquery_phrase_distance")(_combined("<>"))
+
+
+@implements("tsquery_not")
+def tsquery_not(query: str) -> str:
+    """The opposite."""
+    tree = parse_query(query)
+    return "" if tree is None else format_query(Not(tree))
+
+
+def _nodes(tree: Query | None) -> Iterator[Query]:
+    if tree is not None:
+        yield tree
+        for part in () if isinstance(tree, Word) else (tree.arg,) if isinstance(tree, Not) else (tree.left, tree.right):
+            yield from _nodes(part)
+
+
+implements("tsquery_numnode")(lambda query: sum(1 for _ in _nodes(parse_query(query))))
+
+
+def _indexable(tree: Query | None) -> Query | None:
+    """What an index can look for: without negations."""
+    if tree is None or isinstance(tree, Not):
+        return None
+    if isinstance(tree, Word):
+        return tree
+    left, right = _indexable(tree.left), _indexable(tree.right)
+    if left is None or right is None:
+        return None if tree.op == "|" else left or right
+    return tree._replace(left=left, right=right)
+
+
+@implements("tsquerytree")
+def querytree(query: str) -> str:
+    """The part of a query that an index answers; T for none."""
+    tree = parse_query(query)
+    return "" if tree is None else format_query(_indexable(tree)) or "T"
+
+
+def operands_of(query: str) -> Iterator[Word]:
+    """The words of a query, as often as it has them."""
+    return (node for node in _nodes(parse_query(query)) if isinstance(node, Word))
+
+
+def words_of(query: str) -> Iterable[Word]:
+    """The different words of a query, in order."""
+    return sorted(set(operands_of(query)))
+
+
+implements("tsq_mcontains")(
+    lambda query, other: {w.lexeme for w in words_of(other)} <= {w.lexeme for w in words_of(query)}
+)
+implements("tsq_mcontained")(
+    lambda query, other: {w.lexeme for w in words_of(query)} <= {w.lexeme for w in words_of(other)}
+)
+
+# ---------------------------------------------------------------- matching
+
+implements("ts_match_vq")(lambda vector, query: matches(vector, parse_query(query)))
+implements("ts_match_qv")(lambda query, vector: matches(vector, parse_query(query)))
+
+
+@implements("ts_match_tq", context=True)
+def match_text(context: EvalContext, text: str, query: str) -> bool:
+    """Whether a text has what is asked."""
+    return matches(to_tsvector(configuration(context, current(context)), text), parse_query(query))
+
+
+@implements("ts_match_tt", context=True)
+def match_words(context: EvalContext, text: str, words: str) -> bool:
+    """Whether a text has all words of another."""
+    return match_text(context, text, plainto_tsquery(configuration(context, current(context)), words))

@@ -1,0 +1,332 @@
+"""ts_headline: the part of a text that shows a match best, its words marked.
+
+Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c (prsd_headline, mark_hl_words, mark_hl_fragments).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.sql.functions.textsearch.dictionaries import found_by
+from shardforge.sql.functions.textsearch.functions import Number, Pairs, operands_of, read_json, with_configuration
+from shardforge.sql.functions.textsearch.match import holds
+from shardforge.sql.functions.textsearch.parser import tokens
+from shardforge.sql.functions.textsearch.words import Configuration
+from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.long_trees import LongList, like, object_of
+from shardforge.sql.types.textsearch import Query, Word, parse_query
+from shardforge.sql.types.textsearch_names import TOKENS
+from shardforge.sql.types.tokens import check_short
+from shardforge.sql.types.values import Jsonb
+
+_USUAL: Final = {
+    "startsel": "<b>",
+    "stopsel": "</b>",
+    "maxwords": "35",
+    "minwords": "15",
+    "shortword": "3",
+    "highlightall": "false",
+    "maxfragments": "0",
+    "fragmentdelimiter": " ... ",
+}
+_OPTION: Final = re.compile(r"""(?<!\w)(\w++)\s*+=\s*(?:"((?:[^"]|"")*)"|'((?:[^']|'')*)'|([^,]*?))\s*(?:,|\Z)""")
+
+
+class _Piece(NamedTuple):
+    """A token. `position`: that of its lexeme; `found`: the query's words that it is."""
+
+    text: str
+    position: int
+    kind: int
+    found: frozenset[Word] = frozenset()
+    again: bool = False
+    """Whether it is the piece before once more: a word counts as often as the query has it."""
+
+    @property
+    def is_word(self) -> bool:
+        return self.kind not in _BETWEEN
+
+
+class _Part(NamedTuple):
+    """Pieces from `first` to `last`, with so many words, and so many of the query."""
+
+    first: int
+    last: int
+    words: int
+    found: int
+
+
+def _kinds(aliases: str) -> frozenset[int]:
+    return frozenset(kind for kind, alias, _ in TOKENS if alias in aliases.split())
+
+
+_WHOLE: Final = _kinds("url numhword asciihword hword")
+"""Tokens whose parts follow them, which are shown instead."""
+_TAG: Final = _kinds("tag")
+_BETWEEN: Final = _kinds("blank tag")
+_NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uint")
+"""Tokens with which a headline had better not end."""
+
+
+def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool) -> list[_Piece]:
+    """The tokens of a text. Unless all of it is shown, a space stands for each tag."""
+    made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
+    position = 0
+    breathe()
+    for count, token in enumerate(tokens(text), 1):
+        if count % ROWS == 0:
+            breathe()
+        dictionaries = config.get(token.kind)
+        known = None if dictionaries is None else found_by(dictionaries, token.text[: sliced.STRETCH])
+        position += known is not None
+        if token.kind in _WHOLE:
+            continue
+        lexeme = "" if known is None else known.lexeme
+        found = frozenset(
+            word
+            for word in (wanted if lexeme else ())
+            if (lexeme.startswith(word.lexeme) if word.prefix else lexeme == word.lexeme)
+        )
+        shown = " " if token.kind in _TAG and not whole else token.text
+        piece = _Piece(shown, position, token.kind, found)
+        made += [piece, *[piece._replace(again=True)] * (sum(word in found for word in wanted) - 1)]
+    return made
+
+
+def _between(pieces: list[_Piece], first: int, last: int) -> Iterable[_Piece]:
+    return map(pieces.__getitem__, each(range(first, last + 1)))
+
+
+def _beside(parts: list[_Part], first: int, last: int) -> list[_Part]:
+    return like(parts, (part for part in parts if part.last < first or part.first > last))
+
+
+def _covers(tree: Query, pieces: list[_Piece], length_max: int) -> Iterator[tuple[int, int]]:
+    """(first, last) of the shortest stretch from each word on that fulfils the query."""
+    places = like(pieces, (at for at, piece in enumerate(pieces) if piece.found))
+
+    def fulfilled(part: list[int]) -> bool:
+        def find(word: Word) -> tuple[int, ...] | None:
+            found = tuple(pieces[at].position << 2 for at in part if word in pieces[at].found)
+            return found or None
+
+        return holds(tree, find)
+
+    for start, first in enumerate(places):
+        for end in range(start, len(places)):
+            if places[end] - first >= length_max and end > start:
+                break
+            breathe()
+            if fulfilled(places[start : end + 1]):
+                yield first, places[end]
+                break
+
+
+class _Headline:
+    def __init__(self, options: dict[str, str]) -> None:
+        try:
+            self.most, self.least, self.short, self.fragments = (
+                int(options[name]) for name in ("maxwords", "minwords", "shortword", "maxfragments")
+            )
+        except ValueError:
+            raise QueryError("invalid input syntax for type integer in a headline's options", "22P02") from None
+        self.whole = options["highlightall"].lower() in ("1", "on", "true", "t", "y", "yes")
+        self.start, self.stop = options["startsel"], options["stopsel"]
+        self.between = options["fragmentdelimiter"]
+        if not self.whole:
+            for wrong, text in (
+                (self.least >= self.most, "MinWords should be less than MaxWords"),
+                (self.least <= 0, "MinWords should be positive"),
+                (self.short < 0, "ShortWord should be >= 0"),
+                (self.fragments < 0, "MaxFragments should be >= 0"),
+            ):
+                if wrong:
+                    raise QueryError(text, "22023")
+
+    def of(self, pieces: list[_Piece], tree: Query) -> str:
+        """The headline."""
+        if self.whole:
+            return self._marked(pieces)
+        covers = like(pieces, _covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
+        if self.fragments and covers:
+            shown = [self._marked(_between(pieces, a, b)) for a, b in self._several(pieces, covers)]
+            return sliced.enclosed("", shown, self.between, "")
+        first, last = self._best(pieces, covers)
+        return self._marked(_between(pieces, first, last))
+
+    def _marked(self, pieces: Iterable[_Piece]) -> str:
+        shown = (piece for piece in pieces if not piece.again)
+        return sliced.enclosed(
+            "", frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in shown), "", ""
+        )
+
+    def _is_bad_end(self, piece: _Piece) -> bool:
+        return (not piece.found or piece.again) and (
+            piece.kind in _NO_ENDS or len(sliced.encoded(piece.text)) <= self.short
+        )
+
+    def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
+        best: tuple[tuple[bool, int, bool], int, int] | None = None
+        for cover in covers:
+            breathe()
+            first, last = self._around(pieces, *cover)
+            score = (
+                first <= cover[0] and last >= cover[1],
+                sum(bool(piece.found) for piece in _between(pieces, first, last)),
+                not self._is_bad_end(pieces[last]),
+            )
+            if best is None or score > best[0]:
+                best = score, first, last
+        if best is not None:
+            return best[1], best[2]
+        count = 0
+        for at, piece in enumerate(pieces):
+            count += piece.is_word
+            if count >= self.least:
+                return 0, at
+        return 0, len(pieces) - 1
+
+    def _around(self, pieces: list[_Piece], first: int, last: int) -> tuple[int, int]:
+        """A cover made longer, or shorter, until it has enough words and ends well."""
+        count, end = 0, first
+        for at in range(first, last + 1):
+            if count >= self.most:
+                break
+            count += pieces[at].is_word
+            end = at
+        if count >= self.most:
+            while count > self.least and self._is_bad_end(pieces[end]):
+                count -= pieces[end].is_word
+                end -= 1
+            return first, end
+        at = end
+        while count < self.most and not (count >= self.least and not self._is_bad_end(pieces[at])):
+            if at + 1 == len(pieces):
+                break
+            at += 1
+            count += pieces[at].is_word
+        end = at
+        if count >= self.least:
+            return first, end
+        while first > 0 and count < self.most:
+            first -= 1
+            count += pieces[first].is_word
+            if count >= self.least and not self._is_bad_end(pieces[first]):
+                break
+        return first, end
+
+    def _several(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """The parts of covers with the most words of the query, each with text on both sides."""
+        parts = like(covers, (part for cover in covers for part in self._parts(pieces, *cover)))
+        chosen: list[tuple[int, int]] = []
+        while parts and len(chosen) < self.fragments:
+            best = max(parts, key=lambda part: (part.found, -part.words))
+            first, last = self._stretched(pieces, best, {at for a, b in chosen for at in range(a, b + 1)})
+            chosen.append((first, last))
+            parts = _beside(parts, first, last)
+        joined: list[tuple[int, int]] = []
+        for first, last in sorted(chosen):
+            if joined and joined[-1][1] + 1 == first:
+                first = joined.pop()[0]
+            joined.append((first, last))
+        return joined
+
+    def _parts(self, pieces: list[_Piece], first: int, last: int) -> Iterator[_Part]:
+        """A cover in parts that are not too long, each with a word of the query at both ends."""
+        while first <= last:
+            first = next((at for at in range(first, last + 1) if pieces[at].found), last)
+            words = found = 0
+            at = first
+            while at <= last and words < self.most:
+                words += pieces[at].is_word
+                found += bool(pieces[at].found)
+                at += 1
+            end = last
+            if at < last:
+                end = at
+                while end > first and not pieces[end].found:
+                    words -= pieces[end].is_word
+                    end -= 1
+            yield _Part(first, end, words, found)
+            first = end + 1
+
+    def _stretched(self, pieces: list[_Piece], part: _Part, taken: set[int]) -> tuple[int, int]:
+        """A part with as much text around it as there is room for."""
+        first, last, words, _ = part
+        if words >= self.most:
+            return first, last
+        before, room = first, (self.most - words) // 2
+        while before > 0 and room > 0 and before - 1 not in taken:
+            before -= 1
+            room -= pieces[before].is_word
+            words += pieces[before].is_word
+        while before < first and self._is_bad_end(pieces[before]):
+            words -= pieces[before].is_word
+            before += 1
+        behind = last
+        while behind + 1 < len(pieces) and words < self.most and behind + 1 not in taken:
+            behind += 1
+            words += pieces[behind].is_word
+        while behind > last and self._is_bad_end(pieces[behind]):
+            behind -= 1
+        return before, behind
+
+
+def _options(text: str) -> dict[str, str]:
+    check_short(text, "the text of a headline's options")
+    found = dict(_USUAL)
+    for name, in_quotes, in_single, plain in _OPTION.findall(text) if text.strip() else ():
+        if name.lower() not in found:
+            raise QueryError(f'unrecognized headline parameter: "{name}"', "22023")
+        found[name.lower()] = in_quotes.replace('""', '"') or in_single.replace("''", "'") or plain
+    return found
+
+
+def headline(config: Configuration, text: str, query: str, options: str = "") -> str:
+    """The text around the words that are asked for."""
+    chosen = _Headline(_options(options))
+    tree = parse_query(query)
+    pieces = _pieces(config, text, list(operands_of(query)), whole=chosen.whole)
+    return chosen.of(pieces, Word("") if tree is None else tree) if pieces else ""
+
+
+def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, options: str = "") -> Jsonb:
+    """A document with a headline in place of each string."""
+
+    def changed(tree: Any) -> Any:
+        if isinstance(tree, str):
+            return headline(config, tree, query, options)
+        breathe()
+        if isinstance(tree, dict):
+            return object_of(like(tree, ((key, changed(item)) for key, item in tree.items())))
+        return like(tree, map(changed, tree)) if isinstance(tree, list) else tree
+
+    return Jsonb(changed(document.value))
+
+
+def headline_of_json(config: Configuration, document: str, query: str, options: str = "") -> str:
+    """The same of json, whose other parts stay as they are written."""
+
+    def text(tree: Any) -> str:
+        if isinstance(tree, Number):
+            return tree
+        if isinstance(tree, str):
+            return quote(headline(config, tree, query, options))
+        breathe()
+        if isinstance(tree, Pairs):
+            return sliced.enclosed("{", frozen(f"{quote(name)}:{text(item)}" for name, item in tree.members), ",", "}")
+        return sliced.enclosed("[", frozen(map(text, tree)), ",", "]") if isinstance(tree, list) else json.dumps(tree)
+
+    return text(read_json(document))
+
+
+with_configuration("ts_headline", headline, "_opt")
+with_configuration("ts_headline_json", headline_of_json, "_opt")
+with_configuration("ts_headline_jsonb", headline_of_jsonb, "_opt")

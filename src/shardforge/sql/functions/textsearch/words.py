@@ -1,0 +1,114 @@
+"""The words of a text as a configuration sees them: its tokens, made lexemes by the dictionaries of their kinds.
+
+Source: PostgreSQL 15, src/backend/tsearch/ts_parse.c (parsetext).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import ROWS, breathe
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.textsearch.dictionaries import (
+    Dictionaries,
+    Dictionary,
+    Found,
+    dictionaries,
+    dictionary,
+    found_by,
+)
+from shardforge.sql.functions.textsearch.parser import tokens
+from shardforge.sql.types.textsearch import LEXEME_BYTES_MAX
+from shardforge.sql.types.textsearch_names import (
+    CONFIGURATIONS,
+    DICTIONARIES,
+    configuration_named,
+    definition_of,
+    mappings_of,
+    name_of,
+)
+
+_BYTES_OF_CHARACTER_MAX: Final = 4
+_CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())
+_DICTIONARIES: Final = frozenset(DICTIONARIES.values())
+
+
+class Configuration(dict[int, Dictionaries]):
+    """The dictionaries of each kind of tokens; the others are no words. It equals itself alone, so it can be a key."""
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+    __eq__ = object.__eq__
+    __ne__ = object.__ne__
+
+
+@cache
+def _built_in(oid: int) -> Configuration:
+    used = mappings_of(name_of(oid))
+    return Configuration({kind: dictionaries((definition_of(name_of(dictionary)),)) for kind, dictionary in used})
+
+
+def configuration(context: EvalContext, oid: int) -> Configuration:
+    """The configuration with an oid. Raises: XX000."""
+    if oid in _CONFIGURATIONS:
+        return _built_in(oid)
+    found: Configuration | None = context.catalog.search_configuration(oid)
+    if found is None:
+        raise QueryError(f"cache lookup failed for text search configuration {oid}", "XX000")
+    return found
+
+
+def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
+    """The dictionary with an oid. Raises: XX000."""
+    if oid in _DICTIONARIES:
+        return dictionary(definition_of(name_of(oid)))
+    found: Dictionary | None = context.catalog.search_dictionary(oid)
+    if found is None:
+        raise QueryError(f"cache lookup failed for text search dictionary {oid}", "XX000")
+    return found
+
+
+def mappings(context: EvalContext, oid: int) -> Mapping[int, tuple[int, ...]]:
+    """The oids of the dictionaries of each kind of tokens."""
+    if oid in _CONFIGURATIONS:
+        return {kind: (used,) for kind, used in mappings_of(name_of(oid))}
+    found: Mapping[int, tuple[int, ...]] = context.catalog.search_mappings(oid)
+    return found
+
+
+def current(context: EvalContext) -> int:
+    """The oid of the session's default_text_search_config. Raises: 42704."""
+    settings: Any = context.settings
+    name: str = settings.get("default_text_search_config")
+    if name.removeprefix("pg_catalog.") in CONFIGURATIONS and name.startswith("pg_catalog."):
+        return configuration_named(name)
+    return int(context.catalog.regconfig_in(name))
+
+
+def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
+    """(what a dictionary finds, its position) of each word. Words without a lexeme count, too."""
+    at = 0
+    for count, token in enumerate(tokens(text), 1):
+        if count % ROWS == 0:
+            breathe()
+        responsible = known.get(token.kind)
+        if responsible is None or _is_too_long(token.text):
+            continue
+        found = found_by(responsible, token.text)
+        if found is not None:
+            at += 1
+            yield found, at
+
+
+def _is_too_long(word: str) -> bool:
+    return (
+        len(word) * _BYTES_OF_CHARACTER_MAX > LEXEME_BYTES_MAX
+        and len(word[: LEXEME_BYTES_MAX + 1].encode()) > LEXEME_BYTES_MAX
+    )
+
+
+def lexemes(known: Configuration, text: str) -> Iterator[tuple[str, int]]:
+    """(lexeme, position) of each word that has one."""
+    return ((found.lexeme, at) for found, at in words(known, text) if found.lexeme)
