@@ -13,7 +13,7 @@ import pytest
 
 from shardforge.errors import TEXT_MAX, QueryError
 from shardforge.scheduler import sliced
-from shardforge.sql.bind.regtypes import split_name
+from shardforge.sql.bind.expressions.regtypes import split_name
 from shardforge.sql.functions import misc
 from shardforge.sql.functions.contrib import citext, pg_trgm, pgcrypto, pgp, uuid_ossp
 from shardforge.sql.functions.datetime import extract

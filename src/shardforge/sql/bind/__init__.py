@@ -8,19 +8,19 @@ Unsupported constructs are refused here (0A000), so that what is bound can be ru
 
 from __future__ import annotations
 
-from shardforge.sql.bind import (
+from shardforge.sql.bind.dml import current_of
+from shardforge.sql.bind.environment import BindEnvironment, NameUses
+from shardforge.sql.bind.expressions import (
     aggregates,
     arrays,
     calls,
     columns,
     conditionals,
-    current_of,
     literals,
     operators,
     subqueries,
     xml,
 )
-from shardforge.sql.bind.environment import BindEnvironment, NameUses
 from shardforge.sql.bind.statements import bind_scalar, bind_statement, bind_value
 from shardforge.sql.bind.tables import bind_default, bind_table_expression
 from shardforge.sql.bind.typenames import resolve_type_name

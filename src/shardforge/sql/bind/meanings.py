@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from shardforge.sql.bind.ranges import RangeItem
-    from shardforge.sql.bind.resolution import FunctionCandidate
+    from shardforge.sql.bind.expressions.resolution import FunctionCandidate
+    from shardforge.sql.bind.query.from_items import RangeItem
     from shardforge.sql.bind.scope import Fields, RangeColumn, Visible
     from shardforge.sql.bind.tree import ColumnId, Expression
 

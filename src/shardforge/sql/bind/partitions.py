@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from shardforge.sql.bind.families import attnums_by_name, has_children, is_private, members
-from shardforge.sql.bind.ranges import TABLE_OID, TableItem
+from shardforge.sql.bind.inheritance import attnums_by_name, has_children, is_private, members
+from shardforge.sql.bind.query.from_items import TABLE_OID, TableItem
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import (
     ColumnId,

@@ -7,9 +7,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shardforge.sql.bind.calls import Arguments, bind_arguments, complete_arguments, find_function, signature
-from shardforge.sql.bind.collation import ordered
 from shardforge.sql.bind.environment import BindEnvironment
+from shardforge.sql.bind.expressions.calls import (
+    Arguments,
+    bind_arguments,
+    complete_arguments,
+    find_function,
+    signature,
+)
+from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.typenames import strings

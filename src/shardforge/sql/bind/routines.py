@@ -11,10 +11,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.extensions import sources, stored_name
-from shardforge.sql.bind.families import ancestor_types
-from shardforge.sql.bind.pathways import can_coerce_all
-from shardforge.sql.bind.resolution import (
+from shardforge.sql.bind.expressions.coercion import can_coerce_all
+from shardforge.sql.bind.expressions.resolution import (
     AMBIGUOUS,
     MISSING,
     Ambiguous,
@@ -26,6 +24,8 @@ from shardforge.sql.bind.resolution import (
     function_candidates,
     resolve_function,
 )
+from shardforge.sql.bind.extensions import sources, stored_name
+from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, real_schema_name

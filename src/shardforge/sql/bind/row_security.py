@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.casts import coerce_boolean
 from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tree import BoolOp, Const, Expression, RowTest
 from shardforge.sql.catalog.descriptors import Policy, Table, View

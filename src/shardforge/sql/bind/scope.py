@@ -31,7 +31,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 
 if TYPE_CHECKING:
-    from shardforge.sql.bind.ranges import RangeItem
+    from shardforge.sql.bind.query.from_items import RangeItem
 
 Node = dict[str, Any]
 Fields = tuple[tuple[str, int, int], ...]

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from shardforge.errors import too_deep, unsupported
-from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
-from shardforge.sql.bind.collation import ordered
 from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dml.insert import bind_insert
+from shardforge.sql.bind.dml.merge import bind_merge
+from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
-from shardforge.sql.bind.insert import bind_insert
-from shardforge.sql.bind.merge import bind_merge
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
+from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.bind.select import bind_query
 from shardforge.sql.bind.tree import BoundStatement, Delete, Expression, Insert, Subquery, Update
-from shardforge.sql.bind.update import bind_delete, bind_update
 from shardforge.sql.bind.walk import has
 from shardforge.sql.catalog.typenames import naming_types
 

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import unsupported
-from shardforge.sql.bind.casts import (
+from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.environment import BindEnvironment
+from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
     call_function,
     coerce_boolean,
@@ -15,10 +17,8 @@ from shardforge.sql.bind.casts import (
     resolve_unknown,
     type_name,
 )
-from shardforge.sql.bind.collation import ordered
-from shardforge.sql.bind.dispatch import bind_in
-from shardforge.sql.bind.environment import BindEnvironment
-from shardforge.sql.bind.ranges import TABLE_OID, RelationItem
+from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.query.from_items import TABLE_OID, RelationItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
 from shardforge.sql.bind.tree import Collated, CollationKey, ColumnId, Const, Expression, Values
 from shardforge.sql.bind.walk import has, rewrite

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.errors import DatabaseError, unsupported
 from shardforge.sql.bind.environment import BindEnvironment
+from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.extensions import stored_name
-from shardforge.sql.bind.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.scope import Node, Shared
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

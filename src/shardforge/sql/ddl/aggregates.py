@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.bind.calls import Arguments, find_function, signature
-from shardforge.sql.bind.pathways import RELABEL, Coercion, pathway
-from shardforge.sql.bind.polymorphic import TYPES, enforce
+from shardforge.sql.bind.expressions.calls import Arguments, find_function, signature
+from shardforge.sql.bind.expressions.coercion import RELABEL, Coercion, pathway
+from shardforge.sql.bind.expressions.polymorphic import TYPES, enforce
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import Param
 from shardforge.sql.catalog.descriptors import Routine

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.bind.families import has_children
+from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.snapshot import IndexRelation

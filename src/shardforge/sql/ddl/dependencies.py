@@ -16,7 +16,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import breathe
 from shardforge.sql import pgdata
-from shardforge.sql.bind.families import descendants
+from shardforge.sql.bind.inheritance import descendants
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
     Column,

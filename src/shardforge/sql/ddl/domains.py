@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.domains import VALUE, over_value, value_table
+from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_table
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
 from shardforge.sql.catalog.typenames import chain_of

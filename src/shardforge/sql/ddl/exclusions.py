@@ -13,7 +13,7 @@ from shardforge.ids import TableId
 from shardforge.keys import is_shape
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import breathe, each
-from shardforge.sql.bind.resolution import resolve_operator
+from shardforge.sql.bind.expressions.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
 from shardforge.sql.catalog.operator_classes import class_of

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
-from shardforge.sql.bind.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
-from shardforge.sql.bind.collation import ordered
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.domains import in_domains
 from shardforge.sql.bind.environment import NameUses
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
+from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import Column, Table

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.bind.ranges import TABLE_OID
+from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
 from shardforge.sql.catalog.grants import Grant
 from shardforge.sql.catalog.privileges import (

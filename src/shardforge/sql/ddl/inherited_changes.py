@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.families import children_of, descendants, has_children
+from shardforge.sql.bind.inheritance import children_of, descendants, has_children
 from shardforge.sql.catalog.descriptors import Check, Column, Table
 from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.tablelocks import TableLockMode

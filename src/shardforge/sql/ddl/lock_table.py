@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.errors import QueryError, TransactionError
-from shardforge.sql.bind.families import children_of
+from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.rights import reads_as_reader
 from shardforge.sql.catalog.descriptors import Table, View

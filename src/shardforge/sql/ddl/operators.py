@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind.pathways import can_coerce_all
-from shardforge.sql.bind.polymorphic import TYPES
+from shardforge.sql.bind.expressions.coercion import can_coerce_all
+from shardforge.sql.bind.expressions.polymorphic import TYPES
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement, polymorphic
+from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement
+from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.tree import BoundStatement
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routines import inputs

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import resolve_type_name
-from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.polymorphic import TYPES as POLYMORPHIC
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target
+from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine

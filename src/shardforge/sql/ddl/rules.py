@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement
+from shardforge.sql.bind.dml.view_columns import shown_columns
 from shardforge.sql.bind.tree import BoundStatement
-from shardforge.sql.bind.view_columns import shown_columns
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.columns import SYSTEM_COLUMNS
+from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes

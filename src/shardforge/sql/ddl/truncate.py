@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.families import children_of, is_private
+from shardforge.sql.bind.inheritance import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl, DdlContext, Node

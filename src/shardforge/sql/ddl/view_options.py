@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.view_columns import reason_against
+from shardforge.sql.bind.dml.view_columns import reason_against
 from shardforge.sql.catalog.descriptors import View
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.storage_options import kept, option_text

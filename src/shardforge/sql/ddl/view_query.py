@@ -17,7 +17,7 @@ import msgspec
 from shardforge.errors import QueryError
 from shardforge.sql.bind import NameUses, bind_statement, resolve_type_name, tree
 from shardforge.sql.bind.names import UNNAMED, column_name
-from shardforge.sql.bind.ranges import JoinItem, RangeItem
+from shardforge.sql.bind.query.from_items import JoinItem, RangeItem
 from shardforge.sql.bind.scope import RangeColumn
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.policies import queries_of

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.insert import NO_ARBITER
+from shardforge.sql.bind.dml.insert import NO_ARBITER
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.exclusions import Exclusion

@@ -10,7 +10,7 @@ from typing import Any
 from shardforge.scheduler.yielding import WIDE_ROW, breathe
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.rows import output_fields
+from shardforge.sql.bind.expressions.rows import output_fields
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run

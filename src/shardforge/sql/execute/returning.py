@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.ranges import TABLE_OID
+from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.bind.tables import XMAX
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references

@@ -9,8 +9,8 @@ from typing import Any
 from msgspec.structs import replace as replace_struct
 
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
-from shardforge.sql.bind.domains import storable
-from shardforge.sql.bind.families import is_whole, members
+from shardforge.sql.bind.expressions.domains import storable
+from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions_in_order, partitions_of
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.polymorphic import enforce
+from shardforge.sql.bind.expressions.polymorphic import enforce
 from shardforge.sql.bind.tree import Call, Param
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routines import inputs

@@ -10,8 +10,8 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.domains import in_domains
-from shardforge.sql.bind.pathways import part_of
+from shardforge.sql.bind.expressions.coercion import part_of
+from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Expression, FieldSelect, OutputColumn, Param, SubscriptAssignment
 from shardforge.sql.catalog.descriptors import fields_of

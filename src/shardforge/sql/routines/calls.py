@@ -17,8 +17,9 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.bind import BindEnvironment, polymorphic
+from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.procedures import ProcedureCall, bind_procedure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Routine, Trigger

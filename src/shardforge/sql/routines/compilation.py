@@ -12,7 +12,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.sql.bind import BindEnvironment, polymorphic, resolve_type_name
+from shardforge.sql.bind import BindEnvironment, resolve_type_name
+from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Parameter

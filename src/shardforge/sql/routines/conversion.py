@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Any, TypeAlias
 
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.casts import ASSIGNMENT, coerce_to_target, coerce_typmod
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, coerce_typmod
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import Expression, IoCast, Param
 from shardforge.sql.execute.expressions import Function, compile_expression

@@ -14,7 +14,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_value
-from shardforge.sql.bind.current_of import with_keys
+from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need

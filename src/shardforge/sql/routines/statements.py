@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.pathways import element_of
+from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.routines import cursors, syntax

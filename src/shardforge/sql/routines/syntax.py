@@ -21,7 +21,7 @@ class Fragment:
     line: int
     is_statement: bool = False
     keyed: bool = False
-    """Whether the keys of its rows are asked for too: see `bind.current_of`."""
+    """Whether the keys of its rows are asked for too: see `bind.dml.current_of`."""
     plan: Any = None
     """How it is run, once that is known (`fragments`)."""
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, bind_value
-from shardforge.sql.bind.pathways import Coercion, can_coerce
-from shardforge.sql.bind.polymorphic import TYPES as POLYMORPHIC
+from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce
+from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.regtypes import lookup_reg_literal, split_name
+from shardforge.sql.bind.dml.view_columns import writable_events
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.bind.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
     Enum,

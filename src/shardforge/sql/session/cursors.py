@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.bind.current_of import Places
+from shardforge.sql.bind.dml.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.execute.operators import chunks

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bind.casts import depends_on_now
+from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.parse import Statement, Value
 from shardforge.sql.session.prepared import Prepared

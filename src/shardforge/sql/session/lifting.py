@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
-from shardforge.sql.bind.casts import depends_on_now
+from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node, Statement, Value, kinds, lift, literals
 from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING

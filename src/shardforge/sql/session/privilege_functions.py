@@ -12,8 +12,8 @@ from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.ranges import TABLE_OID
-from shardforge.sql.bind.regtypes import lookup_reg_literal
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
+from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View

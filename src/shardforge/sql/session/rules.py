@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
 from shardforge.sql.bind.tree import OutputColumn, Query
-from shardforge.sql.bind.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled

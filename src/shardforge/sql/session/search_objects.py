@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.regtypes import split_name
+from shardforge.sql.bind.expressions.regtypes import split_name
 from shardforge.sql.catalog.named_objects import Collation, Kind, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import is_visible, object_by_id, object_name, object_named
 from shardforge.sql.catalog.quoting import quote_qualified

@@ -12,10 +12,10 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import Burial, bury_tree
 from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.dml.view_columns import Ruled
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.bind.typenames import type_below_domain
-from shardforge.sql.bind.view_columns import Ruled
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import compile_plan

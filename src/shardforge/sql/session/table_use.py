@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.environment import Variables
-from shardforge.sql.bind.families import is_whole, members
+from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode

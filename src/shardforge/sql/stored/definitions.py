@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.domains import value_table
+from shardforge.sql.bind.expressions.domains import value_table
 from shardforge.sql.catalog.descriptors import (
     Check,
     Domain,

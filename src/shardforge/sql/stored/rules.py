@@ -13,11 +13,8 @@ from itertools import chain
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.bind.literal_rows import ordinary
-from shardforge.sql.bind.names import column_name
-from shardforge.sql.bind.revealed import BELOW
-from shardforge.sql.bind.tables import column_default
-from shardforge.sql.bind.view_columns import (
+from shardforge.sql.bind.dml.revealed import BELOW
+from shardforge.sql.bind.dml.view_columns import (
     Ruled,
     changed_relations,
     names_below,
@@ -27,6 +24,9 @@ from shardforge.sql.bind.view_columns import (
     sources,
     with_view_defaults,
 )
+from shardforge.sql.bind.expressions.literal_rows import ordinary
+from shardforge.sql.bind.names import column_name
+from shardforge.sql.bind.tables import column_default
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.rules import INSERT, Rule

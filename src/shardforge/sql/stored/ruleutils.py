@@ -17,7 +17,7 @@ from typing import Any, Final
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.range_calls import is_constructor
+from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION

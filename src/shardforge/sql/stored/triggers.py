@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.casts import coerce_boolean
 from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import new_row, open_row
 from shardforge.sql.bind.tree import Expression

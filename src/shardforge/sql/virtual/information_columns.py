@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from shardforge.sql.bind.view_columns import writable_events
+from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.definitions import Definitions, columns_in

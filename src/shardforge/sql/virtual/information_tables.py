@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.bind.view_columns import writable_events
+from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.relations import VirtualContext

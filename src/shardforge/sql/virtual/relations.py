@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, NameUses
-from shardforge.sql.bind.families import has_children
-from shardforge.sql.bind.from_clause import bind_view
+from shardforge.sql.bind.inheritance import has_children
+from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.collations import collatable, collation_oid
 from shardforge.sql.catalog.descriptors import (

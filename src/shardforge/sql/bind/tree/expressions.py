@@ -169,7 +169,7 @@ class FieldChecks:
 
 @dataclass(frozen=True, slots=True)
 class Collated:
-    """COLLATE, while a statement is bound: `bind/collation.py` puts what follows from it in its place."""
+    """COLLATE, while a statement is bound: `bind/expressions/collation.py` puts what follows from it in its place."""
 
     arg: Expression
     collation: str

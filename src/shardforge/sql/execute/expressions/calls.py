@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.pathways import element_of
+from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles

@@ -18,7 +18,7 @@ from shardforge.sql.types.values import Array
 
 @implements("currtid_byrelname", context=True, needs_leader=True)
 def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None, name: str = "") -> Any:
-    """A part of the key of the row that a cursor stands on: see `bind.current_of`. Raises: 34000, 24000."""
+    """A part of the key of the row that a cursor stands on: see `bind.dml.current_of`. Raises: 34000, 24000."""
     if place is None:
         raise unsupported("currtid2")
     found = context.session.cursors.get(cursor)

@@ -18,11 +18,11 @@ from collections.abc import Callable, Iterable, Sequence
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, NameUses
-from shardforge.sql.bind.casts import resolve_unknown
 from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.expressions.casts import resolve_unknown
 from shardforge.sql.bind.meanings import Meanings
+from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.bind.select import bind_query
 from shardforge.sql.bind.statements import bind_change
 from shardforge.sql.bind.tables import new_row, open_row
 from shardforge.sql.catalog.descriptors import Routine, Table, View

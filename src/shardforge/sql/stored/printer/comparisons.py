@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.operators import find_operator, make_array_operator, make_operator
-from shardforge.sql.bind.pathways import element_of
+from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.expressions.operators import find_operator, make_array_operator, make_operator
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.catalog.quoting import quote_identifier

@@ -10,16 +10,17 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind import polymorphic, tree
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.expressions import polymorphic
+from shardforge.sql.bind.expressions.coercion import array_type_of
+from shardforge.sql.bind.expressions.range_calls import is_constructor
+from shardforge.sql.bind.expressions.resolution import FunctionCandidate
+from shardforge.sql.bind.expressions.windows import ENDS, EXCLUDES, GROUPS, NONDEFAULT, ROWS, STARTS
+from shardforge.sql.bind.expressions.xml import xml_name
 from shardforge.sql.bind.names import column_name
-from shardforge.sql.bind.pathways import array_type_of
-from shardforge.sql.bind.range_calls import is_constructor
-from shardforge.sql.bind.resolution import FunctionCandidate
 from shardforge.sql.bind.routines import proc_row, resolve
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import lookup_type, strings, type_of_node
-from shardforge.sql.bind.windows import ENDS, EXCLUDES, GROUPS, NONDEFAULT, ROWS, STARTS
-from shardforge.sql.bind.xml import xml_name
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.stored.printer.state import Printer, prints

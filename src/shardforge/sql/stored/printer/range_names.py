@@ -14,7 +14,7 @@ from typing import Any
 
 from shardforge.sql.bind import NameUses
 from shardforge.sql.bind.meanings import Meanings, Referent
-from shardforge.sql.bind.ranges import RangeItem, SubqueryItem
+from shardforge.sql.bind.query.from_items import RangeItem, SubqueryItem
 from shardforge.sql.bind.scope import Node, RangeColumn
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS

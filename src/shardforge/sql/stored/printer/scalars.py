@@ -9,14 +9,14 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.casts import IMPLICIT, coerce_type
-from shardforge.sql.bind.columns import SYSTEM_COLUMNS, names_of, select_field
+from shardforge.sql.bind.expressions.casts import IMPLICIT, coerce_type
+from shardforge.sql.bind.expressions.coercion import element_of, is_sub_array
+from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS, names_of, select_field
+from shardforge.sql.bind.expressions.operators import make_operator
+from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Referent
-from shardforge.sql.bind.operators import make_operator
-from shardforge.sql.bind.pathways import element_of, is_sub_array
-from shardforge.sql.bind.rows import fields_of
 from shardforge.sql.bind.scope import Node, RangeColumn
-from shardforge.sql.bind.subscripts import subscript
 from shardforge.sql.bind.typenames import written_type
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Table

@@ -15,7 +15,7 @@ from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind import BindEnvironment, NameUses, tree
 from shardforge.sql.bind.dispatch import bind
-from shardforge.sql.bind.pathways import Coercion, can_coerce, pathway
+from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.stored.printer.range_names import RangeNames

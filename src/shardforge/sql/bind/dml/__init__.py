@@ -1,0 +1,1 @@
+"""The binding of INSERT, UPDATE, DELETE and MERGE."""

@@ -1,0 +1,115 @@
+"""WHERE CURRENT OF: the row that a cursor stands on, found by its primary key.
+
+A cursor whose rows may be changed so has more columns than its query: the keys of the rows of its tables. `with_keys`
+asks for them, `Places` keeps them from whoever reads the cursor, and remembers those of the last row.
+Source: PostgreSQL 15, src/backend/executor/execCurrent.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.dispatch import binds
+from shardforge.sql.bind.expressions.operators import make_operator
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tree import BoolOp, Call, Const, Expression, OutputColumn
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.types import oids
+
+_PREFIX: Final = "\0key "
+"""What such a column's name begins with, which no statement can write; the table's oid follows."""
+_KEY_OF: Final = 1294
+"""currtid2(text, tid), which is asked for a part of the key instead."""
+_SYSTEM: Final = {"ctid": (-1, oids.TID), "tableoid": (-6, oids.OID)}
+_GROUPING: Final = ("groupClause", "distinctClause", "havingClause", "valuesLists", "withClause", "larg")
+
+
+def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str]) -> Node:
+    """A cursor's query, with the keys of its tables if it gives their single rows."""
+    select = query.get("SelectStmt", {"larg": None})
+    if any(clause in select for clause in _GROUPING):
+        return query
+    sources = list(_tables(select.get("fromClause", [])))
+    if len(sources) != 1 and "lockingClause" not in select:
+        return query
+    targets = []
+    for source in sources:
+        found = catalog.relation(source.get("schemaname"), source["relname"], search_path)
+        if isinstance(found, Table):
+            alias = source.get("alias", {}).get("aliasname", source["relname"])
+            for name in _key(found):
+                fields = [{"String": {"sval": alias}}, {"String": {"sval": name}}]
+                value = {"ColumnRef": {"fields": fields}}
+                targets.append({"ResTarget": {"name": f"{_PREFIX}{found.id}", "val": value}})
+    return {"SelectStmt": {**select, "targetList": [*select.get("targetList", ()), *targets]}} if targets else query
+
+
+def _tables(items: list[Node]) -> Iterator[Node]:
+    for item in items:
+        if "RangeVar" in item:
+            yield item["RangeVar"]
+        elif "JoinExpr" in item and "alias" not in item["JoinExpr"]:
+            yield from _tables([item["JoinExpr"]["larg"], item["JoinExpr"]["rarg"]])
+
+
+def _key(table: Table) -> list[str]:
+    """The columns that tell a row from others; without a primary key, its place."""
+    if table.inheritance is not None and table.inheritance.children:  # a child may repeat the keys of its parent
+        return ["tableoid", "ctid"]
+    names = {column.id: column.name for column in table.columns if not column.hidden}
+    parts = [names.get(part.column_id, "") for part in table.indexes[0].columns]
+    return parts if all(parts) else ["tableoid", "ctid"]
+
+
+class Places:
+    """The keys in a cursor's rows."""
+
+    __slots__ = ("_count", "_row", "_tables", "columns")
+
+    def __init__(self, columns: tuple[OutputColumn, ...]) -> None:
+        self._tables = [int(c.name.removeprefix(_PREFIX)) for c in columns if c.name.startswith(_PREFIX)]
+        self._count = len(self._tables)
+        self._row: Sequence[Any] | None = None
+        self.columns = columns[: len(columns) - self._count]
+        """What readers see."""
+
+    def __bool__(self) -> bool:
+        return bool(self._tables)
+
+    def passed(self, rows: list[Any]) -> list[Any]:
+        """The rows as readers see them; the cursor now stands on the last."""
+        if not self._tables:
+            return rows
+        self._row = rows[-1][-self._count :] if rows else None
+        return [row[: -self._count] for row in rows]
+
+    def key_of(self, cursor: str, table: int, place: int, name: str) -> Any:
+        """A part of the key of the current row of the table with this oid and name. Raises: 24000."""
+        if table not in self._tables:
+            raise QueryError(f'cursor "{cursor}" is not a simply updatable scan of table "{name}"', "24000")
+        if self._row is None:
+            raise QueryError(f'cursor "{cursor}" is not positioned on a row', "24000")
+        return self._row[self._tables.index(table) + place]
+
+
+@binds("CurrentOfExpr")
+def _bind_current_of(scope: Scope, node: Node) -> Expression:
+    target = scope.namespace[0].item
+    table, name, variables = target.table, node["cursor_name"], scope.shared.env.variables
+    if table is None:
+        raise unsupported("WHERE CURRENT OF on a view")
+    cursor = (variables and variables.find([name])) or Const(name, oids.TEXT)
+    tests = []
+    for place, part in enumerate(_key(table)):
+        if part in _SYSTEM:
+            column = target.system_column(part, *_SYSTEM[part])
+        else:
+            column = next(own for own in target.columns if own.name == part)
+        own = scope.use(column, scope, None)
+        args = (cursor, Const(table.id, oids.OID), Const(place, oids.INT4), Const(table.name, oids.TEXT))
+        key = Call(_KEY_OF, args, own.type, own.typmod, volatile="s", name="currtid2")
+        tests.append(make_operator(scope, ["="], own, key, None))
+    return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))

@@ -1,0 +1,538 @@
+"""INSERT, with ON CONFLICT and RETURNING.
+
+Source: PostgreSQL 15, src/backend/parser/analyze.c (transformInsertStmt, transformInsertRow,
+transformOnConflictClause), parse_clause.c (transformOnConflictArbiter), rewrite/rewriteHandler.c
+(rewriteTargetListIU, rewriteValuesRTE), optimizer/util/plancat.c (infer_arbiter_indexes).
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from dataclasses import replace as replace_fields
+from typing import Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import breathe, each
+from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dml.implication import implies
+from shardforge.sql.bind.dml.returning import bind_returning, open_target
+from shardforge.sql.bind.dml.set_clause import (
+    bind_set_clause,
+    default_for_part,
+    find_target_column,
+    into_part,
+    part_type,
+)
+from shardforge.sql.bind.dml.view_targets import ChangeTarget
+from shardforge.sql.bind.expressions.arrays import bind_row_items
+from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
+from shardforge.sql.bind.expressions.literal_rows import insert_scan, literal_rows, ordinary
+from shardforge.sql.bind.missing import missing_column
+from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
+from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
+from shardforge.sql.bind.row_security import as_reader_of, existing_row, names_columns, new_rows
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tables import (
+    XMAX,
+    assign,
+    bind_column_default,
+    bind_parts,
+    bind_stored,
+    bind_stored_condition,
+    new_row,
+    open_returned,
+    open_row,
+)
+from shardforge.sql.bind.tree import (
+    BoolOp,
+    ColumnId,
+    ColumnRef,
+    ConflictClause,
+    Const,
+    Expression,
+    Insert,
+    OutputColumn,
+    Param,
+    Project,
+    ProjectSet,
+    Query,
+    Relabel,
+    Relation,
+    Values,
+)
+from shardforge.sql.bind.walk import columns_of, conjuncts, field_names, references
+from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.parse.literal_rows import LiteralRows
+from shardforge.sql.types import oids
+
+NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
+
+
+def bind_insert(scope: Scope, node: Node) -> Insert:
+    """An InsertStmt node. `scope` is a fresh level."""
+    shared = scope.shared
+    ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
+    # CREATE TABLE AS and REFRESH fill their table without the INSERT privilege.
+    privileged = shared.env.needs.none if node["relation"].get("computed") else nullcontext
+    with privileged():
+        target = open_target(scope, node["relation"], "INSERT")
+    table, alias = target.table, target.alias
+    targets, sites = _target_columns(scope, target.named, node)
+    source, columns, targets = _bind_source(scope, table, node, targets, sites)
+    target.check_written((column.name for column in targets), "INSERT")
+    if any("indirection" in item["ResTarget"] for item in node.get("cols", [])):
+        source, columns, targets = _whole_columns(scope, table, node["cols"], source, columns, targets)
+    given = {column.id for column in targets}
+    with privileged():
+        target.note(scope, given, "a")
+    row = new_row(shared, table)
+    if "onConflictClause" in node and "returningClause" in node:
+        row[XMAX] = shared.new_column()
+    defaults = []
+    for column in target.defaulted():
+        if column.generated is not None and column.default is not None:
+            _takes_default(scope, column, False, "")  # a view's default is a value like any other
+        if column.id in given or column.dropped or column.generated is not None or column.hidden:
+            continue
+        default = bind_column_default(shared, table, column)
+        if default is not None:
+            defaults.append((column.id, default))
+    parts = bind_parts(shared, table, row)
+    conflict = None
+    if "onConflictClause" in node and not (table.is_view and "infer" not in node["onConflictClause"]):
+        conflict = _bind_conflict(scope, target, node["onConflictClause"])
+    condition = None
+    if "copyCondition" in node:
+        condition = _bind_copy_condition(scope, table, alias, row, node["copyCondition"])
+    stored = open_row(scope, table, alias, row)
+    outputs: tuple[OutputColumn, ...] | None = None
+    expressions: tuple[Expression, ...] = ()
+    if "returningClause" in node:
+        scope.namespace = [target.shown(scope, open_returned(scope, table, alias, row))]
+        outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
+    with as_reader_of(scope, target.views):
+        returned = names_columns(node.get("returningClause")) or "infer" in node.get("onConflictClause", ())
+        tests = new_rows(scope, table, stored, "a", returned=returned)
+        if conflict is not None and conflict.assignments is not None:
+            updated = new_rows(scope, table, stored, "w", returned=True)
+            met = existing_row(scope, table, open_row(scope, table, alias, dict(conflict.existing)))
+            conflict = replace_fields(conflict, met=met, updated=updated)
+    return Insert(
+        table,
+        wrap_with(ctes, source),
+        columns,
+        tuple(column.id for column in targets),
+        tuple(defaults),
+        row,
+        parts.generated,
+        parts.checks,
+        parts.index_expressions,
+        parts.index_predicates,
+        conflict,
+        outputs,
+        expressions,
+        target.check_options(scope, stored),
+        condition,
+        tests,
+    )
+
+
+def _bind_copy_condition(scope: Scope, table: Table, alias: str, row: dict[int, ColumnId], node: Node) -> Expression:
+    """The WHERE of a COPY FROM, over a row without its generated columns."""
+    scope.namespace = [open_row(scope, table, alias, row)]
+    bound = coerce_boolean(scope, bind_in(scope, node, "copy_where"), "WHERE", location_of(node))
+    used = references(bound)
+    for column in table.columns:
+        if column.generated is not None and not column.dropped and row[column.id] in used:
+            raise scope.shared.error(
+                "generated columns are not supported in COPY FROM WHERE conditions",
+                "42P10",
+                detail=f'Column "{column.name}" is a generated column.',
+            )
+    return bound
+
+
+def _target_columns(scope: Scope, table: Table, node: Node) -> tuple[list[Column], list[int | None]]:
+    if "cols" not in node:
+        columns = [c for c in table.columns if not c.dropped and not c.hidden]
+        return columns, [None] * len(columns)
+    found: list[Column] = []
+    sites: list[int | None] = []
+    for item in node["cols"]:
+        entry = item["ResTarget"]
+        location = entry.get("location", 0)
+        column = find_target_column(scope, table, entry["name"], location)
+        if "indirection" in entry:
+            column = replace(column, type_oid=part_type(scope, column, entry["indirection"], location))
+        if any(
+            other.name == column.name and not ("indirection" in entry and "indirection" in earlier["ResTarget"])
+            for other, earlier in zip(found, node["cols"], strict=False)
+        ):
+            raise scope.shared.error(f'column "{column.name}" specified more than once', "42701", location)
+        found.append(column)
+        sites.append(location)
+    return found, sites
+
+
+def _whole_columns(
+    scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
+    """Columns that are given in parts, `a[1], a[2]`, put together from NULL."""
+    kept = {part.name for part in parts}  # the others take their defaults
+    values: dict[int, Expression] = {}
+    for item, part, column in zip((e for e in entries if e["ResTarget"]["name"] in kept), parts, given, strict=True):
+        entry = item["ResTarget"]
+        reference: Expression = ColumnRef(column, part.type_oid, part.typmod)
+        if "indirection" in entry:
+            whole = next(c for c in table.columns if c.id == part.id)
+            base = values.get(part.id, Const(None, whole.type_oid, whole.typmod))
+            reference = into_part(scope, whole, base, entry["indirection"], reference, entry)
+        values[part.id] = reference
+    outputs = tuple((scope.shared.new_column(), value) for value in values.values())
+    chosen = [next(c for c in table.columns if c.id == attnum) for attnum in values]
+    return Project(source, outputs), tuple(column for column, _ in outputs), chosen
+
+
+class _Values:
+    """Rows of an INSERT while DEFAULT may still stand in them (None)."""
+
+    def __init__(self, rows: list[list[Expression | None]], sites: list[list[int | None]]) -> None:
+        self.rows = rows
+        self.sites = sites
+
+
+def _bind_source(
+    scope: Scope, table: Table, node: Node, targets: list[Column], sites: list[int | None]
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
+    if "selectStmt" not in node:
+        return ONE_ROW, (), []
+    select = node["selectStmt"]["SelectStmt"]
+    if "intoClause" in select:
+        raise scope.shared.error("SELECT ... INTO is not allowed here", "42601")
+    override = node.get("override", "OVERRIDING_NOT_SET")
+    simple = not any(
+        key in select for key in ("sortClause", "limitCount", "limitOffset", "lockingClause", "withClause")
+    )
+    if "valuesLists" in select and simple:
+        literals = literal_rows(select["valuesLists"])
+        in_parts = any("indirection" in item["ResTarget"] for item in node.get("cols", []))
+        made = None if literals is None or in_parts else _from_literals(scope, literals, node, targets, override)
+        return made or _from_values(scope, table, ordinary(select["valuesLists"]), node, targets, sites, override)
+    return _from_query(scope, table, select, node, targets, sites, override)
+
+
+def _check_width(
+    scope: Scope,
+    width: int,
+    targets: list[Column],
+    sites: list[int | None],
+    extra: int | None,
+    explicit: bool,
+) -> None:
+    if width > len(targets):
+        raise scope.shared.error("INSERT has more expressions than target columns", "42601", extra)
+    if explicit and width < len(targets):
+        raise scope.shared.error("INSERT has more target columns than expressions", "42601", sites[width])
+
+
+def _from_literals(
+    scope: Scope, literals: LiteralRows, node: Node, targets: list[Column], override: str
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]] | None:
+    """Many rows of nothing but literals; None where they have to be looked at one by one."""
+    width = len(literals.columns)
+    if width > len(targets) or (width < len(targets) and "cols" in node):
+        return None
+    made = insert_scan(
+        scope, targets[:width], literals, lambda column, default: _takes_default(scope, column, default, override)
+    )
+    return None if made is None else (made[0], columns_of(made[0]), made[1])
+
+
+def _from_values(
+    scope: Scope,
+    table: Table,
+    lists: list[Node],
+    node: Node,
+    targets: list[Column],
+    sites: list[int | None],
+    override: str,
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
+    values = _bind_value_rows(scope, lists)
+    width = len(values.rows[0])
+    extra = values.sites[0][len(targets)] if width > len(targets) else None
+    _check_width(scope, width, targets, sites, extra, "cols" in node)
+    targets = targets[:width]
+    for offset, item in enumerate(node.get("cols", [])):
+        steps = item["ResTarget"].get("indirection")
+        if steps and any(row[offset] is None for row in each(values.rows)):
+            raise default_for_part(scope, steps, sites[offset])
+    kept: list[int] = []
+    for offset, column in enumerate(targets):
+        breathe()
+        parts = (row[offset] for row in each(values.rows))
+        if _takes_default(scope, column, all(part is None for part in parts), override):
+            continue
+        kept.append(offset)
+    rows: list[tuple[Expression, ...]] = Pile()
+    for row, at in zip(values.rows, values.sites, strict=True):
+        breathe()
+        made: list[Expression] = []
+        for offset in kept:
+            column, part = targets[offset], row[offset]
+            if part is None:
+                default = bind_column_default(scope.shared, table, column)
+                made.append(default or Const(None, column.type_oid, column.typmod))
+            else:
+                made.append(assign(scope, column, part, at[offset]))
+        rows.append(tuple(made))
+    chosen = [targets[offset] for offset in kept]
+    ids = tuple(scope.shared.new_column() for _ in chosen)
+    if scope.has_srf:
+        scope.has_srf = False
+        return ProjectSet(ONE_ROW, tuple(zip(ids, rows[0], strict=True))), ids, chosen
+    return Values(ids, tuple(each(rows))), ids, chosen
+
+
+def _bind_value_rows(scope: Scope, lists: list[Node]) -> _Values:
+    before, scope.clause = scope.clause, "insert" if len(lists) == 1 else "values"
+    rows: list[list[Expression | None]] = Pile()
+    sites: list[list[int | None]] = Pile()
+    for listed in lists:
+        breathe()
+        items = listed["List"]["items"]
+        row: list[Expression | None] = []
+        at: list[int | None] = []
+        for item in items:
+            bound = [None] if "SetToDefault" in item else bind_row_items(scope, [item])
+            row += bound
+            at += [location_of(item)] * len(bound)
+        if rows and len(row) != len(rows[0]):
+            raise scope.shared.error("VALUES lists must all be the same length", "42601", location_of(items[0]))
+        rows.append(row)
+        sites.append(at)
+    scope.clause = before
+    return _Values(rows, sites)
+
+
+def _takes_default(scope: Scope, column: Column, all_default: bool, override: str) -> bool:
+    """Whether the column gets its default whatever was given. Raises 428C9 for what may not be given."""
+    if column.identity and override == "OVERRIDING_USER_VALUE":
+        return True
+    if all_default:
+        return True
+    if column.generated is not None:
+        raise scope.shared.error(
+            f'cannot insert a non-DEFAULT value into column "{column.name}"',
+            "428C9",
+            detail=f'Column "{column.name}" is a generated column.',
+        )
+    if column.identity == "a" and override != "OVERRIDING_SYSTEM_VALUE":
+        raise scope.shared.error(
+            f'cannot insert a non-DEFAULT value into column "{column.name}"',
+            "428C9",
+            detail=f'Column "{column.name}" is an identity column defined as GENERATED ALWAYS.',
+            hint="Use OVERRIDING SYSTEM VALUE to override.",
+        )
+    return False
+
+
+def _from_query(
+    scope: Scope,
+    table: Table,
+    select: Node,
+    node: Node,
+    targets: list[Column],
+    sites: list[int | None],
+    override: str,
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
+    child = Scope(scope.shared, scope)
+    child.resolve_unknowns = False
+    explicit = "cols" in node
+    if select.get("op", "SETOP_NONE") == "SETOP_NONE" and "withClause" not in select:
+        bound = bind_simple(child, select)
+        visible = bound.visible()
+        extra = visible[len(targets)].location if len(visible) > len(targets) else None
+        _check_width(scope, len(visible), targets, sites, extra, explicit)
+        for target, column in zip(visible, targets, strict=False):
+            expression = target.expression
+            if expression.type == oids.UNKNOWN and isinstance(expression, (Const, Param)):
+                target.expression = assign(scope, column, expression, target.location)
+        places = [target.location for target in visible]
+        query = finish(bound)
+    else:
+        query = bind_query(child, select)
+        _check_width(scope, len(query.outputs), targets, sites, None, explicit)
+        places = [None] * len(query.outputs)
+    targets = targets[: len(query.outputs)]
+    return _project(scope, query, targets, places, override)
+
+
+def _project(
+    scope: Scope, query: Query, targets: list[Column], places: list[int | None], override: str
+) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
+    """The query's columns cast to the table's."""
+    outputs: list[tuple[ColumnId, Expression]] = []
+    chosen: list[Column] = []
+    changed = False
+    for column, output, at in zip(targets, query.outputs, places, strict=True):
+        if _takes_default(scope, column, False, override):
+            continue
+        reference = ColumnRef(output.column, output.type, output.typmod)
+        made = assign(scope, column, reference, at)
+        changed = changed or made is not reference
+        outputs.append((scope.shared.new_column(), made))
+        chosen.append(column)
+    if not changed and len(chosen) == len(query.outputs):
+        return query.root, tuple(o.column for o in query.outputs), chosen
+    return Project(query.root, tuple(outputs)), tuple(c for c, _ in outputs), chosen
+
+
+# ---------------------------------------------------------------- ON CONFLICT
+
+
+def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictClause:
+    shared, table = scope.shared, target.table
+    existing, excluded = new_row(shared, table), new_row(shared, table)
+    updating = node.get("action") == "ONCONFLICT_UPDATE"
+    infer = node.get("infer")
+    if infer is None and updating:
+        raise shared.error(
+            "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+            "42601",
+            node.get("location", 0),
+            hint="For example, ON CONFLICT (column_name).",
+        )
+    scope.namespace = [target.shown(scope, open_row(scope, table, target.alias, existing))]
+    found: dict[int, Arbiter] = {}
+    if infer is not None:
+        found = _arbiters(scope, target.named, infer, existing, updating=updating)
+        target.note(scope, [part.column_id for index, _ in found.values() for part in index.columns], "r")
+    arbiters = tuple(index for index, _ in found.values())
+    assumed: dict[int, tuple[tuple[Param, Const], ...]] = {
+        index.id: assumptions for index, assumptions in found.values() if assumptions
+    }
+    if not updating:
+        return ConflictClause(arbiters, None, None, existing, excluded, assumed)
+    scope.namespace.append(target.shown(scope, open_row(scope, table, "excluded", excluded)))
+    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
+    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
+    target.note(scope, [attnum for attnum, _ in assignments], "w")
+    where = None
+    if "whereClause" in node:
+        item = node["whereClause"]
+        where = coerce_boolean(scope, bind_in(scope, item, "where"), "WHERE", location_of(item))
+    return ConflictClause(arbiters, assignments, where, existing, excluded, assumed)
+
+
+Arbiter: TypeAlias = tuple[Index, tuple[tuple[Param, Const], ...]]
+"""An index, and what parameters must be for it to match."""
+
+
+def _arbiters(
+    scope: Scope, table: Table, infer: Node, ids: dict[int, ColumnId], *, updating: bool
+) -> dict[int, Arbiter]:
+    if "conname" in infer:
+        name = infer["conname"]
+        for index in table.indexes:
+            if index.constraint and index.name == name:
+                if index.exclusion and updating:
+                    raise QueryError("ON CONFLICT DO UPDATE not supported with exclusion constraints", "42809")
+                return {index.id: (index, ())}
+        raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
+    plain, expressions = _inference_elements(scope, table, infer)
+    wanted: list[Expression] = []
+    if "whereClause" in infer:
+        item = infer["whereClause"]
+        wanted = conjuncts(coerce_boolean(scope, bind_in(scope, item, "index_predicate"), "WHERE", location_of(item)))
+    found: dict[int, Arbiter] = {}
+    for index in table.indexes:
+        if index.admits_once and index.state in ("public", "newer") and index.name:
+            assumptions = _matches(scope, table, index, plain, expressions, wanted, ids)
+            if assumptions is not None:
+                found[index.id] = (index, assumptions)
+    if not found:
+        raise QueryError(NO_ARBITER, "42P10")
+    return found
+
+
+def _inference_elements(scope: Scope, table: Table, infer: Node) -> tuple[set[int], list[Expression]]:
+    plain: set[int] = set()
+    expressions: list[Expression] = []
+    for item in infer["indexElems"]:
+        element = item["IndexElem"]
+        if element.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT":
+            raise scope.shared.error("ASC/DESC is not allowed in ON CONFLICT clause", "42P10")
+        if element.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
+            raise scope.shared.error("NULLS FIRST/LAST is not allowed in ON CONFLICT clause", "42P10")
+        if "name" in element:
+            name = element["name"]
+            column = next(
+                (c for c in table.columns if c.name == name and not c.dropped and not c.hidden),
+                None,
+            )
+            if column is None:
+                raise missing_column(scope, name, infer.get("location", 0))
+            plain.add(column.id)
+        else:
+            bound = bind_in(scope, element["expr"], "index")
+            expressions.append(resolve_unknown(scope, bound, None))
+    return plain, expressions
+
+
+def _matches(
+    scope: Scope,
+    table: Table,
+    index: Index,
+    plain: set[int],
+    expressions: list[Expression],
+    wanted: list[Expression],
+    ids: dict[int, ColumnId],
+) -> tuple[tuple[Param, Const], ...] | None:
+    """What parameters must be for the index to be the one that is meant; None when it is not."""
+    if {part.column_id for part in index.columns if part.expression is None} != plain:
+        return None
+    own = [
+        bind_stored(scope.shared, part.expression, table, ids, "index")
+        for part in index.columns
+        if part.expression is not None
+    ]
+    if any(e not in own for e in expressions) or any(e not in expressions for e in own):
+        return None
+    if index.predicate is None:
+        return ()
+    predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")
+    assumed: list[tuple[Param, Const]] = []
+    for part in conjuncts(predicate):
+        if wanted and implies(BoolOp("and", tuple(wanted)), part):
+            continue
+        likely = next((found for other in wanted if (found := _assumptions(other, part)) is not None), None)
+        if likely is None:
+            return None
+        assumed += likely
+    return tuple(assumed)
+
+
+def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
+    """What the parameters in `wanted` must be for it to equal `part`; None when nothing makes it so."""
+    if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
+        below = wanted
+        while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text
+            below = below.arg
+        return [(below, part)] if isinstance(below, Param) else None
+    if isinstance(wanted, tuple) and isinstance(part, tuple) and len(wanted) == len(part):
+        pairs = list(zip(wanted, part, strict=True))
+    elif type(wanted) is type(part) and (names := field_names(type(wanted))) is not None:
+        pairs = [(getattr(wanted, name), getattr(part, name)) for name in names]
+    else:
+        return [] if wanted == part else None
+    found: list[tuple[Param, Const]] = []
+    for pair in pairs:
+        inner = _assumptions(*pair)
+        if inner is None:
+            return None
+        found += inner
+    return found

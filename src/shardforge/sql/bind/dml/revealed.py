@@ -1,0 +1,70 @@
+"""Views in FROM together with the rows below them, for the rules of a relation that is changed through views.
+
+A rule sees all columns of its relation, also those that the views above leave out. `stored.rules` marks the statement's
+relation with `reveals`, the oid of the one that has the rules. Its row is then known as `BELOW`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.sql.bind.dml.view_columns import select_of, written_below
+from shardforge.sql.bind.dml.view_targets import through_views
+from shardforge.sql.bind.partitions import table_item
+from shardforge.sql.bind.query.from_clause import lookup_relation, open_view
+from shardforge.sql.bind.query.from_items import RangeItem
+from shardforge.sql.bind.row_security import as_reader_of, visible_rows
+from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.tree import Expression, Filter, Relation
+from shardforge.sql.catalog.descriptors import View
+
+BELOW: Final = "*BELOW*"
+
+
+def revealed(row: Visible) -> Visible:
+    """A row under the name `BELOW`. Only a rule's own text reads it, which takes no right of the user."""
+    columns = [
+        RangeColumn(c.name, c.type, c.typmod, c.item, c.table, c.attnum, source=c, right=NO_RIGHT)
+        for c in row.columns
+        if not c.hidden
+    ]
+    return Visible(BELOW, columns, row.item, unqualified=False)
+
+
+def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
+    """The FROM item of a marked RangeVar, and its two entries of the namespace."""
+    relation = lookup_relation(scope, node)
+    views: list[View] = []
+    alias = node.get("alias", {}).get("aliasname", node["relname"])
+    while relation.id != node["reveals"]:
+        views.insert(0, relation)
+        relation = written_below(scope.shared.catalog, relation, "DELETE")
+    item: RangeItem
+    if isinstance(relation, View):
+        item = open_view(scope, relation, alias)
+    else:
+        item = table_item(scope, relation, alias, select_of(views[0])["fromClause"][0]["RangeVar"])
+        with as_reader_of(scope, views):
+            item.policies = visible_rows(scope, relation, Visible(alias, item.columns, item), "r")
+    row = Visible(alias, item.columns, item)
+    target = through_views(relation, views, alias)
+    return _Filtered(item, target.conditions(scope, row)), [target.shown(scope, row), revealed(row)]
+
+
+class _Filtered(RangeItem):
+    """The rows of an item for which some conditions hold."""
+
+    __slots__ = ("_conditions", "_item")
+
+    def __init__(self, item: RangeItem, conditions: Sequence[Expression]) -> None:
+        super().__init__(item.alias)
+        self._item = item
+        self._conditions = conditions
+
+    def build(self) -> Relation:
+        """See `RangeItem`."""
+        relation = self._item.build()
+        for condition in self._conditions:
+            relation = Filter(relation, condition)
+        return relation

@@ -1,0 +1,183 @@
+"""UPDATE and DELETE.
+
+Source: PostgreSQL 15, src/backend/parser/analyze.c (transformUpdateStmt, transformDeleteStmt).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dml.returning import bind_returning, open_target
+from shardforge.sql.bind.dml.revealed import revealed
+from shardforge.sql.bind.dml.set_clause import bind_set_clause
+from shardforge.sql.bind.dml.view_columns import select_of
+from shardforge.sql.bind.dml.view_targets import ChangeTarget
+from shardforge.sql.bind.expressions.casts import coerce_boolean
+from shardforge.sql.bind.inheritance import has_children, whole_table
+from shardforge.sql.bind.partitions import table_item
+from shardforge.sql.bind.query.from_clause import bind_item, check_names, cross, key_of, open_view
+from shardforge.sql.bind.query.from_items import RangeItem, TableItem
+from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
+from shardforge.sql.bind.row_security import as_reader_of, names_columns, new_rows, visible_rows
+from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.tables import bind_index_parts, bind_parts, new_row, open_returned, open_row
+from shardforge.sql.bind.tree import (
+    ColumnId,
+    Delete,
+    Expression,
+    Filter,
+    OutputColumn,
+    Relation,
+    Update,
+)
+
+_COMMANDS: Final = {"UPDATE": "w", "DELETE": "d"}
+
+
+def _open(
+    scope: Scope, node: Node, verb: str, *, reads: bool
+) -> tuple[ChangeTarget, RangeItem, Visible, list[Expression]]:
+    """(the target, its rows in FROM, how the statement sees them, what views ask of them).
+
+    `reads`: whether the statement looks at columns, and so takes the right to SELECT them.
+    """
+    target = open_target(scope, node, verb)
+    item: RangeItem
+    if target.triggered is None:
+        # ONLY before a view's name says nothing.
+        named = select_of(target.views[0])["fromClause"][0]["RangeVar"] if target.views else node
+        if has_children(target.table) and named.get("inh"):
+            target = replace(target, table=whole_table(scope.shared.catalog, target.table))
+        item = table_item(scope, target.table, target.alias, named)
+    else:
+        item = open_view(scope, target.triggered, target.alias)
+    item.aliased = "alias" in node
+    row = Visible(target.alias, item.columns, item)
+    if isinstance(item, TableItem):
+        with as_reader_of(scope, target.views):
+            item.policies = visible_rows(scope, target.table, row, _COMMANDS[verb] + "r" * reads)
+    conditions = target.conditions(scope, row)
+    visible = target.shown(scope, row)
+    scope.namespace = [visible, revealed(row)] if "reveals" in node else [visible]
+    return target, item, visible, conditions
+
+
+def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
+    """The target cross-joined with the FROM or USING list; the namespace holds both."""
+    whole: RangeItem = target.item
+    target.lateral_only = True
+    target.lateral_ok = False
+    for node in items:
+        item, visible = bind_item(scope, node)
+        check_names(scope, scope.namespace, visible)
+        for entry in visible:
+            entry.lateral_only, entry.lateral_ok = True, True
+        scope.namespace += visible
+        whole = cross(whole, item)
+    for entry in scope.namespace:
+        entry.lateral_only = False
+    target.lateral_ok = True
+    return whole
+
+
+def _all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
+    """Every stored column asked for: attnum -> id."""
+    found = {}
+    with scope.shared.env.needs.none():
+        for column in item.columns:
+            scope.use(column, scope, None)
+            assert column.id is not None, "just used"
+            found[column.attnum] = column.id
+    return found
+
+
+def _where(scope: Scope, node: Node) -> Expression | None:
+    if "whereClause" not in node:
+        return None
+    condition = node["whereClause"]
+    return coerce_boolean(scope, bind_in(scope, condition, "where"), "WHERE", location_of(condition))
+
+
+def _built(source: RangeItem, conditions: list[Expression], where: Expression | None) -> Relation:
+    relation = source.build()
+    for condition in [*conditions, *([] if where is None else [where])]:
+        relation = Filter(relation, condition)
+    return relation
+
+
+def bind_update(scope: Scope, node: Node) -> Update:
+    """An UpdateStmt node. `scope` is a fresh level."""
+    shared = scope.shared
+    ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
+    reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause", "targetList")])
+    target, item, visible, conditions = _open(scope, node["relation"], "UPDATE", reads=reads)
+    table = target.table
+    source: RangeItem = item
+    if "fromClause" in node:
+        source = _bind_others(scope, visible, node["fromClause"])
+    where = _where(scope, node)
+    old = _all_columns(scope, item)
+    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
+    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
+    target.note(scope, [attnum for attnum, _ in assignments], "w")
+    row = new_row(shared, table)
+    parts = bind_parts(shared, table, row)
+    stored = open_row(scope, table, target.alias, row)
+    outputs: tuple[OutputColumn, ...] | None = None
+    expressions: tuple[Expression, ...] = ()
+    if "returningClause" in node:
+        others = scope.namespace[1:]
+        scope.namespace = [target.shown(scope, open_returned(scope, table, target.alias, row)), *others]
+        outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
+    key = None if target.triggered else key_of(scope, item)
+    with as_reader_of(scope, target.views):
+        tests = new_rows(scope, table, stored, "w", returned=reads)
+    return Update(
+        table,
+        wrap_with(ctes, _built(source, conditions, where)),
+        key,
+        old,
+        assignments,
+        row,
+        parts.generated,
+        parts.checks,
+        parts.index_expressions,
+        parts.index_predicates,
+        outputs,
+        expressions,
+        target.check_options(scope, stored),
+        tests,
+    )
+
+
+def bind_delete(scope: Scope, node: Node) -> Delete:
+    """A DeleteStmt node. `scope` is a fresh level."""
+    ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
+    reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause")])
+    target, item, visible, conditions = _open(scope, node["relation"], "DELETE", reads=reads)
+    table = target.table
+    source: RangeItem = item
+    if "usingClause" in node:
+        source = _bind_others(scope, visible, node["usingClause"])
+    where = _where(scope, node)
+    row = _all_columns(scope, item)
+    index_expressions, index_predicates = bind_index_parts(scope.shared, table, row)
+    outputs: tuple[OutputColumn, ...] | None = None
+    expressions: tuple[Expression, ...] = ()
+    if "returningClause" in node:
+        outputs, expressions = bind_returning(scope, node["returningClause"])
+    target.note_reads(scope)
+    key = None if target.triggered else key_of(scope, item)
+    return Delete(
+        table,
+        wrap_with(ctes, _built(source, conditions, where)),
+        key,
+        row,
+        index_expressions,
+        index_predicates,
+        outputs,
+        expressions,
+    )

@@ -1,0 +1,197 @@
+"""INSERT, UPDATE and DELETE through views: the table below is changed, by the names that the view gives its columns.
+
+`view_columns` says which views allow that. Where a view has an INSTEAD OF trigger for the statement, its own rows are
+changed, and the functions of the triggers do the rest.
+Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteTargetView).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.dml.view_columns import (
+    columns_read,
+    names_below,
+    plain_name,
+    select_of,
+    shown_columns,
+    source_names,
+    sources,
+    with_view_defaults,
+    written_below,
+)
+from shardforge.sql.bind.expressions.casts import coerce_boolean
+from shardforge.sql.bind.scope import NO_RIGHT, RangeColumn, Scope, Visible
+from shardforge.sql.bind.tree import Expression, RowTest
+from shardforge.sql.catalog.descriptors import Column, Table, View
+
+NOT_STORED: Final = 0
+"""The id, among a view's columns, of those that are no column of the table."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeTarget:
+    """What a statement changes: a stored table, or a view whose triggers do it, and the views through which that is
+    named, the innermost first."""
+
+    table: Table
+    named: Table
+    """The table with the columns, and under the name, that the statement uses; the ids are those of `table`."""
+    alias: str
+    views: tuple[View, ...] = ()
+    triggered: View | None = None
+    """The view that `table` stands for."""
+
+    def note(self, scope: Scope, attnums: Iterable[int], right: str) -> None:
+        """Note a right on columns of the table: for the statement on the outermost view, and for each view's owner on
+        what it shows."""
+        changed, needs = set(attnums), scope.shared.env.needs
+        levels: list[tuple[Table | View, Table]] = [(self.table, self.table)]
+        for view in self.views:
+            levels.append((view, _renamed(view, levels[-1][1])))
+        with ExitStack() as inside:
+            for relation, named in reversed(levels):
+                shown = [column for column in relation.columns if isinstance(relation, Table) or not column.dropped]
+                for own, column in zip(shown, named.columns, strict=True):
+                    if column.id in changed:
+                        needs.column(relation.id, own.id, right)
+                if isinstance(relation, View):
+                    inside.enter_context(needs.in_view(relation))
+
+    def note_reads(self, scope: Scope) -> None:
+        """Where the statement reads the outermost view, each view reads all that it shows, with its owner's rights."""
+        needs = scope.shared.env.needs
+        if not self.views or not needs.reads(self.views[-1].id):
+            return
+        levels: list[Table | View] = [self.triggered or self.table, *self.views]
+        for view, below in zip(self.views, levels, strict=False):
+            with needs.in_view(view):
+                needs.relation(below.id, "r")
+                for column in columns_read(view, below):
+                    needs.column(below.id, column.id)
+
+    def check_written(self, names: Iterable[str], verb: str) -> None:
+        """Raise unless the views let a statement write these of its columns: 0A000, 42601."""
+        if self.views:
+            known = {column.name for column in self.named.columns}
+            names_below(self.views[::-1], self.table, [name for name in names if name in known], verb)
+
+    def defaulted(self) -> list[Column]:
+        """The table's columns with the defaults that an INSERT through the views gives them."""
+        return with_view_defaults(self.views[::-1], self.table)
+
+    def assigned(self) -> Table:
+        """`named` for SET, where DEFAULT is that of the named view alone."""
+        if not self.views:
+            return self.named
+        pairs = zip(self.named.columns, self.views[-1].columns, strict=True)
+        return replace(self.named, columns=tuple(replace(column, default=own.default) for column, own in pairs))
+
+    def shown(self, scope: Scope, row: Visible) -> Visible:
+        """A row of the table as the statement sees it."""
+        for view in self.views:
+            row, _ = _through(scope, view, row)
+        return row
+
+    def conditions(self, scope: Scope, row: Visible) -> list[Expression]:
+        """What the views ask of their rows."""
+        found = []
+        for view in self.views:
+            row, condition = _through(scope, view, row)
+            if condition is not None:
+                found.append(condition)
+        return found
+
+    def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
+        """What a new row must fulfil for WITH CHECK OPTION; a CASCADED one is about the views below too."""
+        checks: list[RowTest] = []
+        below: list[RowTest] = []
+        for view in self.views:
+            row, condition = _through(scope, view, row)
+            message = f'new row violates check option for view "{view.name}"'
+            own = [] if condition is None else [RowTest(message, condition, "44000")]
+            if view.check_option == "cascaded":
+                checks = [*below, *own]
+            elif view.check_option:
+                checks += own
+            below += own
+        return tuple(checks)
+
+
+_EVENTS: Final = {"INSERT": "i", "UPDATE": "u", "DELETE": "d"}
+_RIGHTS: Final = {"INSERT": "a", "UPDATE": "w", "DELETE": "d"}
+
+
+def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> ChangeTarget:
+    """The target that a relation is. Raises: 55000 for a view that shows no table's rows one for one."""
+    views: list[View] = []
+    relation = found
+    needs, right = scope.shared.env.needs, _RIGHTS[verb]
+    needs.relation(found.id, right)
+    stored = scope.shared.env.names is not None  # what carries it out is asked when it runs
+    while isinstance(relation, View) and not stored and not relation.fires_instead(_EVENTS[verb]):
+        views.insert(0, relation)
+        relation = written_below(scope.shared.catalog, relation, verb)
+        with needs.in_view(views[0]):
+            needs.relation(relation.id, right)
+    return through_views(relation, views, alias)
+
+
+def through_views(relation: Table | View, views: Sequence[View], alias: str) -> ChangeTarget:
+    """A relation that is named through some views, the innermost first."""
+    table = named = relation.as_table() if isinstance(relation, View) else relation
+    for view in views:
+        named = _renamed(view, named)
+    return ChangeTarget(table, named, alias, tuple(views), relation if isinstance(relation, View) else None)
+
+
+def _renamed(view: View, below: Table) -> Table:
+    """The table with the view's columns: those of the table under their ids, others under `NOT_STORED`."""
+    known, plain = {column.name: column for column in shown_columns(below)}, sources(view, below)
+    columns = []
+    for column in view.columns:
+        source = known[plain[column.name]] if column.name in plain else replace(column, id=NOT_STORED)
+        columns.append(replace(source, name=column.name, default=column.default or source.default))
+    return replace(below, name=view.name, columns=tuple(columns))
+
+
+def _through(scope: Scope, view: View, row: Visible) -> tuple[Visible, Expression | None]:
+    """A row below the view as the view shows it, and the view's condition over it."""
+    select = select_of(view)
+    shown = [column for column in row.columns if not column.hidden]
+    alias, names = source_names(select, [column.name for column in shown])
+    inner = [
+        RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)
+        for name, c in zip(names, shown, strict=True)
+    ]
+    shared = scope.shared
+    namespace, path = scope.namespace, shared.env.search_path
+    scope.namespace = [Visible(alias, inner, row.item)]
+    shared.env.search_path = view.search_path or path
+    shared.silent += 1
+    try:
+        with shared.env.needs.in_view(view):
+            columns = []
+            for column, item in zip(view.columns, select.get("targetList", []), strict=True):
+                plain = next((c for c in inner if c.name == plain_name(item)), None)
+                if plain is not None:
+                    made = RangeColumn(column.name, plain.type, plain.typmod, row.item, plain.table, plain.attnum)
+                    made.source = plain
+                else:
+                    bound = bind_in(scope, item["ResTarget"]["val"], "select")
+                    made = RangeColumn(column.name, bound.type, bound.typmod, row.item, expression=bound)
+                made.right = (view.id, column.id)
+                columns.append(made)
+            condition = None
+            if "whereClause" in select:
+                condition = coerce_boolean(scope, bind_in(scope, select["whereClause"], "where"), "WHERE", None)
+    finally:
+        scope.namespace, shared.env.search_path = namespace, path
+        shared.silent -= 1
+    return Visible(row.alias, columns, row.item, row_type=view.type_oid), condition

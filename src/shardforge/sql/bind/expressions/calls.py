@@ -1,0 +1,348 @@
+"""Function calls: which function, its arguments in its own order with defaults and VARIADIC collected.
+
+Source: PostgreSQL 15, src/backend/parser/parse_func.c (ParseFuncOrColumn).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.dispatch import bind, binds, location_of
+from shardforge.sql.bind.expressions import polymorphic
+from shardforge.sql.bind.expressions.casts import (
+    EXPLICIT,
+    IMPLICIT,
+    array_over,
+    coerce_to_target,
+    coerce_type,
+    field_of,
+    require_implementation,
+    type_name,
+)
+from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
+from shardforge.sql.bind.expressions.collation import COLLATION_FOR
+from shardforge.sql.bind.expressions.domains import has_domains, in_domains
+from shardforge.sql.bind.expressions.range_calls import range_constructor
+from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
+from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.placement import check_set_returning
+from shardforge.sql.bind.routines import resolve
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
+from shardforge.sql.bind.typenames import lookup_type, strings, type_below_domain
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
+from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.pgdata import extension_of
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
+
+
+@dataclass(slots=True)
+class Arguments:
+    """A call's arguments as written: positional ones, then those with names."""
+
+    values: list[Expression]
+    locations: list[int | None]
+    names: tuple[str, ...] = ()
+    variadic: bool = False
+    types: tuple[int, ...] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.types = tuple(value.type for value in self.values)
+
+
+def bind_arguments(scope: Scope, node: Node) -> Arguments:
+    """The arguments of a FuncCall node."""
+    values: list[Expression] = []
+    locations: list[int | None] = []
+    names: list[str] = []
+    for item in node.get("args", []):
+        named = item.get("NamedArgExpr")
+        if named is not None:
+            if named["name"] in names:
+                raise scope.shared.error(
+                    f'argument name "{named["name"]}" used more than once',
+                    "42601",
+                    named.get("location", 0),
+                )
+            names.append(named["name"])
+            item = named["arg"]
+        elif names:
+            raise scope.shared.error("positional argument cannot follow named argument", "42601", location_of(item))
+        value = bind(scope, item)
+        if value.type == oids.VOID and isinstance(value, Param) and named is None:
+            continue  # JDBC sends such a parameter for each OUT parameter
+        values.append(value)
+        locations.append(location_of(item))
+    return Arguments(values, locations, tuple(names), bool(node.get("func_variadic")))
+
+
+def find_function(
+    scope: Scope,
+    name: Sequence[str],
+    types: tuple[int, ...],
+    arguments: Arguments,
+    location: int,
+    word: str = "function",
+) -> FunctionCandidate:
+    """The function for these types. Raises 42883 or 42725."""
+    _check_schema(scope, name, location)
+    found = resolve(scope, name, types, arguments.names, expand=not arguments.variadic)
+    if isinstance(found, FunctionCandidate):
+        if found.row.oid >= FIRST_USER_OID:
+            scope.shared.env.needs.routine(found.row.oid)
+        return found
+    if not arguments.names:
+        made = range_constructor(scope, name, types, expand=not arguments.variadic)
+        if made is not None:
+            return made
+    raise _no_function(scope, name, types, arguments, found, location, word)
+
+
+def _check_schema(scope: Scope, name: Sequence[str], location: int) -> None:
+    if (
+        len(name) > 1
+        and name[-2] not in ("pg_catalog", "pg_temp")
+        and scope.shared.catalog.schema_by_name(name[-2]) is None
+    ):
+        raise scope.shared.error(f'schema "{name[-2]}" does not exist', "3F000", location)
+
+
+def signature(scope: Scope, name: Sequence[str], types: Sequence[int], names: Sequence[str]) -> str:
+    """A call as PostgreSQL's errors show it: name(type, label => type)."""
+    labels = [""] * (len(types) - len(names)) + [f"{label} => " for label in names]
+    shown = ", ".join(label + type_name(scope, oid) for label, oid in zip(labels, types, strict=True))
+    return f"{'.'.join(name)}({shown})"
+
+
+def _no_function(
+    scope: Scope,
+    name: Sequence[str],
+    types: Sequence[int],
+    arguments: Arguments,
+    found: Ambiguous | Missing,
+    location: int,
+    word: str,
+) -> QueryError:
+    shown = signature(scope, name, types, arguments.names)
+    if isinstance(found, Ambiguous):
+        return scope.shared.error(
+            f"{word} {shown} is not unique",
+            "42725",
+            location,
+            hint=f"Could not choose a best candidate {word}. You might need to add explicit type casts.",
+        )
+    return scope.shared.error(
+        f"{word} {shown} does not exist",
+        "42883",
+        location,
+        hint=f"No {word} matches the given name and argument types. You might need to add explicit type casts.",
+    )
+
+
+def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: int) -> Expression | None:
+    """A one-argument call of a type's name, where no function fits exactly: a cast without a function."""
+    if len(arguments.values) != 1 or arguments.names or arguments.variadic:
+        return None
+    if has_exact_function(name[-1], arguments.types, (), True):
+        return None
+    try:
+        target, written = lookup_type(scope.shared, list(name), location)
+    except QueryError:
+        return None
+    if target in DOMAIN_OIDS:
+        return _as_domain(scope, target, written, arguments, location)
+    (source,) = arguments.types
+    if source != oids.UNKNOWN:
+        way = pathway(target, source, EXPLICIT)
+        if way.kind == "io":
+            if (source == oids.RECORD or is_row_type(source)) and category(target) == "S":
+                return None
+        elif way.kind != "relabel":
+            return None
+    return coerce_to_target(scope, arguments.values[0], target, -1, EXPLICIT, arguments.locations[0])
+
+
+def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, location: int) -> Expression | None:
+    below = type_below_domain(scope.shared.catalog, domain, name, array=False)
+    made = coerce_to_target(scope, arguments.values[0], below.oid, below.typmod, EXPLICIT, location)
+    return None if made is None else in_domains(scope.shared, made, domain)
+
+
+def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) -> Expression | None:
+    """What `row.name` means where the row has no column of that name: a function of the row; None for none."""
+    found = resolve(scope, (name,), (row.type,), (), expand=True)
+    if not isinstance(found, FunctionCandidate) or found.row.prokind != "f":
+        return None
+    if found.row.oid >= FIRST_USER_OID:
+        scope.shared.env.needs.routine(found.row.oid)
+    return make_call(scope, found, Arguments([row], [location]), location)
+
+
+def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expression | None:
+    """`name(row)` where no function fits: the row's column of that name."""
+    if len(name) != 1 or len(arguments.values) != 1 or not is_row_type(arguments.types[0]):
+        return None
+    (row,) = arguments.values
+    for offset, (own, type_oid, typmod) in enumerate(fields_of(scope.shared, row) or ()):
+        if own == name[0]:
+            function = resolve(scope, name, arguments.types, (), expand=True)
+            return None if isinstance(function, FunctionCandidate) else field_of(row, offset, type_oid, typmod)
+    return None
+
+
+@binds("FuncCall")
+def _bind_call(scope: Scope, node: Node) -> Expression:
+    from shardforge.sql.bind.expressions.aggregates import bind_aggregate, bind_ordered_set
+    from shardforge.sql.bind.expressions.windows import bind_window_call
+
+    name = strings(node["funcname"])
+    location = node.get("location", 0)
+    if node.get("agg_within_group"):
+        return bind_ordered_set(scope, node, name, location)
+    over = node.get("over")
+    arguments = bind_arguments(scope, node)
+    plain = not ("over" in node or "agg_star" in node or "agg_distinct" in node)
+    if plain and not node.get("agg_order") and not node.get("agg_filter"):
+        other = _as_cast(scope, name, arguments, location) or _as_field(scope, name, arguments)
+        if other is not None:
+            return other
+    found = find_function(scope, name, arguments.types, arguments, location)
+    uses = scope.shared.env.names
+    if uses is not None and (found.row.oid >= FIRST_USER_OID or extension_of(found.row.oid)):
+        uses.functions[id(node)] = (node, found.row.oid)
+    if scope.shared.env.meanings is not None:
+        scope.shared.env.meanings.functions[id(node)] = found
+    kind = found.row.prokind
+    if kind == "p":
+        raise scope.shared.error(
+            f"{signature(scope, name, arguments.types, arguments.names)} is a procedure",
+            "42809",
+            location,
+            hint="To call a procedure, use CALL.",
+        )
+    if kind == "a":
+        if over is not None:
+            return bind_window_call(scope, node, found, arguments, location)
+        return bind_aggregate(scope, node, found, arguments, location)
+    shown = ".".join(name)
+    for key, word in (
+        ("agg_star", f"{shown}(*)"),
+        ("agg_distinct", "DISTINCT"),
+        ("agg_order", "ORDER BY"),
+        ("agg_filter", "FILTER"),
+    ):
+        if node.get(key) and not (kind == "w" and key in ("agg_filter", "agg_star")):
+            raise scope.shared.error(f"{word} specified, but {shown} is not an aggregate function", "42809", location)
+    if kind == "w":
+        if over is None:
+            raise scope.shared.error(f"window function {shown} requires an OVER clause", "42809", location)
+        return bind_window_call(scope, node, found, arguments, location)
+    if over is not None:
+        raise scope.shared.error(
+            f"OVER specified, but {shown} is not a window function nor an aggregate function",
+            "42809",
+            location,
+        )
+    return make_call(scope, found, arguments, location)
+
+
+def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, location: int | None) -> Call:
+    """A call of a plain function."""
+    row = found.row
+    if row.oid < FIRST_USER_OID:
+        require_implementation(scope.shared, row, location)
+    if row.oid == COLLATION_FOR:
+        scope.shared.by_language = True  # so that it is looked for
+    args, result = complete_arguments(scope, found, arguments, location)
+    if row.proretset:
+        check_set_returning(scope, location)
+    return Call(
+        row.oid,
+        args,
+        result,
+        -1,
+        row.proretset,
+        row.provolatile,
+        row.proisstrict,
+        row.proname,
+        spread=arguments.variadic and row.provariadic == oids.ANY,
+        variadic=row.oid >= FIRST_USER_OID and (arguments.variadic or row.provariadic != 0),
+    )
+
+
+def complete_arguments(
+    scope: Scope, found: FunctionCandidate, arguments: Arguments, location: int | None
+) -> tuple[tuple[Expression, ...], int]:
+    """(arguments as the function declares them, result type)"""
+    row = found.row
+    values, sites = _in_order(scope, found, arguments)
+    declared = found.types if found.spread else row.proargtypes
+    try:
+        wanted, result = polymorphic.enforce([v.type for v in values], declared, row.prorettype)
+    except QueryError as error:
+        error.position = error.position or scope.shared.position(location)
+        raise
+    made = [
+        value if value.type == target else coerce_type(scope, value, target, -1, IMPLICIT, at)
+        for value, target, at in zip(values, wanted, sites, strict=True)
+    ]
+    if found.spread and row.provariadic != oids.ANY:
+        made = _collected(scope, made, found.spread, location)
+    elif arguments.variadic and row.provariadic == oids.ANY and not element_of(made[-1].type):
+        raise scope.shared.error("VARIADIC argument must be an array", "42804", sites[-1])
+    if row.oid >= FIRST_USER_OID:
+        made = _in_domains(scope, row.oid, made)
+    return tuple(made), result
+
+
+def _in_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expression]:
+    """Arguments as values of the domains that the routine declares. Stored text has none: it is bound again."""
+    catalog: Any = scope.shared.catalog  # stored text is also read without one
+    known = None if catalog is None or scope.shared.env.keep_conversions else catalog.routines.get(oid)
+    if known is None or not any(p.domain or has_domains(catalog, p.type_oid) for p in known.routine.parameters):
+        return values
+    routine = known.routine
+    declared = routine.parameters if routine.kind == "p" else inputs(routine)
+    return [
+        value if parameter.mode == "o" else in_domains(scope.shared, value, parameter.domain)
+        for value, parameter in zip(values, declared, strict=True)
+    ]
+
+
+def _in_order(
+    scope: Scope, found: FunctionCandidate, arguments: Arguments
+) -> tuple[list[Expression], list[int | None]]:
+    if found.spread or (not found.defaults and not arguments.names):
+        return arguments.values, arguments.locations
+    values: list[Expression] = []
+    sites: list[int | None] = []
+    first_default = found.row.pronargs - found.row.pronargdefaults
+    for own, given in enumerate(found.order):
+        if given >= 0:
+            values.append(arguments.values[given])
+            sites.append(arguments.locations[given])
+            continue
+        scope.shared.silent += 1
+        try:
+            default = bind(scope, parse_expression(found.row.defaults[own - first_default]))
+        finally:
+            scope.shared.silent -= 1
+        values.append(default)
+        sites.append(None)
+    return values, sites
+
+
+def _collected(scope: Scope, values: list[Expression], spread: int, location: int | None) -> list[Expression]:
+    fixed, rest = values[:-spread], values[-spread:]
+    array_type = array_over(scope, rest[0].type, location)
+    return [*fixed, ArrayExpr(tuple(rest), array_type)]
+
+
+@binds("NamedArgExpr")
+def _bind_named_argument(scope: Scope, node: Node) -> Expression:
+    raise scope.shared.unsupported("a named argument in this place", node.get("location", 0))

@@ -1,0 +1,511 @@
+"""Conversions made explicit: an expression of one type becomes an expression of another.
+
+Literals become values here, by the type's own input function; parameters take the first type asked of them.
+Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_type, coerce_type_typmod, coerce_record_to_complex).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from shardforge.errors import DatabaseError
+from shardforge.sql import pgdata
+from shardforge.sql.bind.environment import NameUses
+from shardforge.sql.bind.expressions import coercion as pathways
+from shardforge.sql.bind.expressions import polymorphic
+from shardforge.sql.bind.expressions.coercion import Coercion, array_type_of, can_coerce, common_type, pathway
+from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
+from shardforge.sql.bind.inheritance import ancestor_types
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.tree import (
+    ArrayCast,
+    Call,
+    Case,
+    Const,
+    Expression,
+    FieldSelect,
+    IoCast,
+    LengthCoercion,
+    NullTest,
+    Param,
+    Placeholder,
+    Relabel,
+    RowExpr,
+)
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
+from shardforge.sql.functions import registry as functions
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.record import check_count, parse_record
+from shardforge.sql.types.registry import (
+    UNNAMED,
+    apply_typmod,
+    coercion,
+    format_type,
+    input_function,
+    is_row_type,
+    output_function,
+    type_by_oid,
+)
+from shardforge.storedtypes import RANGE_OIDS, ROW_OIDS, element_of, range_of, subtype_of
+
+IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
+
+_MOMENTS = ("now", "today", "tomorrow", "yesterday")
+_DATETIMES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ})
+REG_TYPES = frozenset(
+    {
+        oids.REGCLASS,
+        oids.REGTYPE,
+        oids.REGPROC,
+        oids.REGPROCEDURE,
+        oids.REGOPER,
+        oids.REGOPERATOR,
+        oids.REGNAMESPACE,
+        oids.REGROLE,
+        oids.REGCONFIG,
+        oids.REGDICTIONARY,
+        oids.REGCOLLATION,
+    }
+)
+_SEARCH_TYPES = frozenset({oids.REGCONFIG, oids.REGDICTIONARY, oids.REGCOLLATION})
+_SAME_AS_GIVEN = frozenset(
+    {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
+)
+
+
+def type_name(scope: Scope, oid: int, typmod: int | None = None) -> str:
+    """The type's SQL name; row types of tables have their table's."""
+    shown = format_type(oid, typmod)
+    row = pathways.element_of(oid) or oid
+    relation = scope.shared.catalog.row_type(row) if row in ROW_OIDS or shown.startswith(UNNAMED) else None
+    return shown if relation is None else relation.name + "[]" * (row != oid)
+
+
+def array_over(scope: Scope, element: int, location: int | None) -> int:
+    """The array type over a type. Raises: 42704 when there is none, 0A000 for the row type of a table."""
+    array = array_type_of(element)
+    if array:
+        return array
+    if is_row_type(element):
+        raise scope.shared.unsupported(ROWS_OF_TABLES, location)
+    raise scope.shared.error(f"could not find array type for data type {type_name(scope, element)}", "42704", location)
+
+
+def _literal(shared: Shared, const: Const, target: int, typmod: int, location: int | None) -> Expression:
+    """A literal read by the input function of `target`, or a row of them for a composite type."""
+    if const.value is None:
+        return Const(None, target)
+    row = shared.catalog.row_type(target) if is_row_type(target) and shared.catalog is not None else None
+    if row is not None:
+        return _row_literal(shared, const.value, target, row.columns, location)
+    value: Any
+    try:
+        if target in REG_TYPES:
+            value = lookup_reg_literal(shared, target, const.value)
+        else:
+            value = input_function(target, shared.env.settings, typmod)(const.value)
+        if shared.env.names is not None:
+            _note_literal(shared.env.names, const, target, value)
+    except DatabaseError as error:
+        if not error.position:
+            error.position = shared.position(location)
+        raise
+    return Const(value, target)
+
+
+def _note_literal(names: NameUses, const: Const, target: int, value: Any) -> None:
+    """Note what names an object of text search that somebody has made, which may be renamed, and dates and times."""
+    node = names.literals.get(id(const), (None, None))[1]
+    if node is None:
+        return
+    if _read_by_settings(target):
+        names.moments[id(node)] = (node, output_function(target, STORED_TEXT)(value))
+    elif target in _SEARCH_TYPES and value >= FIRST_USER_OID:
+        names.objects[id(node)] = (node, type_by_oid(target).name, value)
+
+
+def _read_by_settings(target: int) -> bool:
+    """Whether DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
+    inner = element_of(target) or range_of(target) or subtype_of(target)
+    return _read_by_settings(inner) if inner else target in _DATETIMES or target == oids.INTERVAL
+
+
+def depends_on_now(target: int, text: Any) -> bool:
+    """Whether a literal's text may name a moment such as 'today', to be asked anew by each statement."""
+    return target in _DATETIMES and isinstance(text, str) and any(word in text.lower() for word in _MOMENTS)
+
+
+def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], location: int | None = None) -> Call:
+    """A call of a function whose arguments have its declared types already."""
+    row = pgdata.proc_by_oid(oid)
+    assert row is not None, f"pg_proc has {oid}"
+    require_implementation(shared, row, location)
+    return Call(oid, args, row.prorettype, -1, row.proretset, row.provolatile, row.proisstrict, row.proname)
+
+
+_implemented: set[int] = set()
+
+
+def require_implementation(shared: Shared, row: pgdata.ProcRow, location: int | None = None) -> None:
+    """0A000 unless the function can be run here."""
+    if row.oid in _implemented:
+        return
+    if not functions.is_implemented(row):
+        raise shared.unsupported(f"function {functions.signature(row)}", location)
+    _implemented.add(row.oid)
+
+
+def coerce_type(
+    scope: Scope,
+    expression: Expression,
+    target: int,
+    typmod: int,
+    context: Coercion,
+    location: int | None = None,
+) -> Expression:
+    """`expression` as `target`; the conversion is known to exist. The modifier is not enforced here."""
+    if expression.type == target or target in _SAME_AS_GIVEN:
+        return expression
+    made = _coerced(scope, expression, target, typmod, context, location)
+    meanings = scope.shared.env.meanings
+    if meanings is not None:
+        meanings.conversions.setdefault(id(expression), (expression, made))
+    return made
+
+
+def _coerced(
+    scope: Scope, expression: Expression, target: int, typmod: int, context: Coercion, location: int | None
+) -> Expression:
+    source = expression.type
+    if source == oids.UNKNOWN:
+        return _coerce_unknown(scope, expression, target, typmod, location)
+    if target in polymorphic.TYPES:
+        return expression
+    if (target == oids.RECORD and is_row_type(source)) or (
+        target == oids.RECORD_ARRAY and is_row_type(pathways.element_of(source))
+    ):
+        return Relabel(expression, target)
+    if source == oids.RECORD and is_row_type(target):
+        return _record_to_row(scope, expression, target, context, location)
+    if target in ancestor_types(scope.shared.catalog, source):
+        return _as_ancestor_row(scope.shared, expression, target)
+    way = pathway(target, source, context)
+    return _convert(scope, expression, target, typmod, way, context, location)
+
+
+def _coerce_unknown(scope: Scope, expression: Expression, target: int, typmod: int, location: int | None) -> Expression:
+    shared = scope.shared
+    if isinstance(expression, Const):
+        if target in polymorphic.TYPES:
+            raise shared.error(f"cannot accept a value of type {format_type(target)}", "0A000", location)
+        site = shared.literals.get(id(expression))
+        if site is not None:
+            location = site[1]
+        stored = shared.env.names is not None or shared.env.keep_conversions
+        if not stored and depends_on_now(target, expression.value):
+            return IoCast(Const(expression.value, oids.TEXT), target)
+        return _literal(shared, expression, target, typmod, location)
+    if isinstance(expression, Param):
+        kept = shared.env.kept_literals
+        if kept is not None and (target in REG_TYPES or (target == oids.INTERVAL and typmod >= 0)):
+            kept.add(expression.index)
+        return _type_parameter(shared, expression, target, location)
+    if isinstance(expression, Relabel):
+        return _coerce_unknown(scope, expression.arg, target, typmod, location)
+    return IoCast(expression, target)
+
+
+def _type_parameter(shared: Shared, param: Param, target: int, location: int | None) -> Param:
+    types = shared.env.parameter_types
+    known = types[param.index]
+    if known in (None, 0, oids.UNKNOWN):
+        types[param.index] = target
+    elif known != target:
+        raise shared.error(
+            f"inconsistent types deduced for parameter ${param.index + 1}",
+            "42P08",
+            shared.parameter_sites.get(param.index),
+            detail=f"{format_type(known or 0)} versus {format_type(target)}",
+        )
+    shared.untyped.pop(id(param), None)
+    return Param(param.index, target)
+
+
+def _row_literal(shared: Shared, text: str, target: int, columns: Sequence[Column], location: int | None) -> Expression:
+    """Stored text has each field by itself, so that names and labels in it can change."""
+    columns = [column for column in columns if not column.dropped and not column.hidden]
+    try:
+        fields = parse_record(text)
+        fields = [] if fields == [None] and not columns else fields
+        check_count(text, len(fields), len(columns))
+    except DatabaseError as error:
+        error.position = shared.position(location)
+        raise
+    args = []
+    for field, column in zip(fields, columns, strict=True):
+        read = _literal(shared, Const(field, oids.UNKNOWN), column.type_oid, column.typmod, location)
+        if isinstance(read, Const):
+            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
+            read = Const(value, column.type_oid, column.typmod)
+        args.append(read)
+    return RowExpr(tuple(args), tuple(column.name for column in columns), target)
+
+
+def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression:
+    """A child table's row as its parent's: the columns of the same names."""
+    own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
+    assert own is not None, "a table's row type"
+    assert wanted is not None, "a table's row type"
+    places = {column.name: place for place, column in enumerate(fields_of(own))}
+    args = tuple(field_of(row, places[c.name], c.type_oid, c.typmod) for c in fields_of(wanted))
+    made = RowExpr(args, tuple(column.name for column in fields_of(wanted)), target)
+    return made if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), made),), None, target)
+
+
+def _record_to_row(
+    scope: Scope, expression: Expression, target: int, context: Coercion, location: int | None
+) -> Expression:
+    catalog: Any = scope.shared.catalog  # stored text is also read without one; its fields have their types
+    if catalog is None and isinstance(expression, RowExpr):
+        return replace(expression, type=target)
+    relation = catalog.row_type(target)
+    columns = [c for c in relation.columns if not c.dropped and not c.hidden] if relation else []
+    if not isinstance(expression, RowExpr) or relation is None:
+        raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
+    if len(expression.args) != len(columns):
+        many = len(expression.args) > len(columns)
+        raise scope.shared.error(
+            f"cannot cast type record to {type_name(scope, target)}",
+            "42846",
+            location,
+            detail="Input has too many columns." if many else "Input has too few columns.",
+        )
+    args = []
+    for number, (arg, column) in enumerate(zip(expression.args, columns, strict=True), 1):
+        made = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
+        if made is None:
+            raise scope.shared.error(
+                f"cannot cast type record to {type_name(scope, target)}",
+                "42846",
+                location,
+                detail=f"Cannot cast type {type_name(scope, arg.type)} to "
+                f"{type_name(scope, column.type_oid)} in column {number}.",
+            )
+        args.append(made)
+    return RowExpr(tuple(args), tuple(c.name for c in columns), target)
+
+
+def _convert(
+    scope: Scope,
+    expression: Expression,
+    target: int,
+    typmod: int,
+    way: pathways.Pathway,
+    context: Coercion,
+    location: int | None,
+) -> Expression:
+    if way.kind == "relabel":
+        if isinstance(expression, Const) and not scope.shared.env.keep_conversions:
+            return Const(expression.value, target)
+        return Relabel(expression, target)
+    if way.kind == "io":
+        return IoCast(expression, target)
+    if way.kind == "function":
+        return _by_function(scope, expression, target, typmod, way.function, context, location)
+    if way.kind == "array":
+        source_element, element = pathways.element_of(expression.type), pathways.element_of(target)
+        inner = coerce_type(scope, Placeholder(source_element), element, typmod, context, location)
+        return ArrayCast(expression, inner, target)
+    raise AssertionError(f"no conversion from {expression.type} to {target}")
+
+
+def _by_function(
+    scope: Scope,
+    expression: Expression,
+    target: int,
+    typmod: int,
+    function: int,
+    context: Coercion,
+    location: int | None,
+) -> Expression:
+    row = pgdata.proc_by_oid(function)
+    assert row is not None, f"pg_proc has {function}"
+    args: list[Expression] = [expression]
+    if row.pronargs >= 2:
+        args.append(Const(typmod, oids.INT4))
+    if row.pronargs >= 3:
+        args.append(Const(context == EXPLICIT, oids.BOOL))
+    folded = None if scope.shared.env.keep_conversions else _folded(row, args, target)
+    if folded is not None:
+        return folded
+    call = call_function(scope.shared, function, tuple(args), location)
+    if target in RANGE_OIDS:
+        return replace(call, type=target)
+    return Relabel(call, target) if call.type != target else call
+
+
+def _folded(row: pgdata.ProcRow, args: Sequence[Expression], target: int) -> Const | None:
+    """An immutable conversion of a constant, done now; None when it is not one, or fails (it may never run)."""
+    if row.provolatile != "i" or not row.proisstrict:
+        return None
+    values = [arg.value for arg in args if isinstance(arg, Const)]
+    if len(values) < len(args):
+        return None
+    if None in values:
+        return Const(None, target)
+    found = functions.implementation(row)
+    if found is None or found.needs_context:
+        return None
+    try:
+        return Const(found.call(*values), target)
+    except DatabaseError:
+        return None
+
+
+def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope: Scope) -> Expression:
+    """`expression` cut to its type's modifier."""
+    if typmod < 0 or expression.typmod == typmod:
+        return expression
+    target = expression.type
+    element = pathways.element_of(target)
+    if element:
+        if coercion(element, typmod, context == EXPLICIT) is None:
+            return expression
+        inner = LengthCoercion(Placeholder(element), element, typmod, context == EXPLICIT)
+        return ArrayCast(expression, inner, target, typmod)
+    apply = coercion(target, typmod, context == EXPLICIT)
+    if apply is None:
+        return expression
+    if isinstance(expression, Const) and not scope.shared.env.keep_conversions:
+        if expression.value is None:
+            return Const(None, target, typmod)
+        try:
+            return Const(apply(expression.value), target, typmod)
+        except DatabaseError:
+            pass  # It fails only if it is ever evaluated.
+    return LengthCoercion(expression, target, typmod, context == EXPLICIT)
+
+
+def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
+    """The value by a cast that CREATE CAST has made."""
+    catalog: Any = scope.shared.catalog  # stored text is also read without one
+    found = None if catalog is None else catalog.routines.casts.get((expression.type, target))
+    if found is None or context < pathways.CONTEXTS[found[1].context]:
+        return None
+    if found[1].method != "f":
+        return IoCast(expression, target) if found[1].method == "i" else Relabel(expression, target)
+    row = found[0].row
+    args = (expression, Const(-1, oids.INT4), Const(context == EXPLICIT, oids.BOOL))[: len(row.proargtypes)]
+    if row.oid < FIRST_USER_OID:
+        return call_function(scope.shared, row.oid, args)
+    scope.shared.env.needs.routine(row.oid)
+    return Call(row.oid, args, row.prorettype, -1, False, row.provolatile, row.proisstrict, row.proname)
+
+
+def coerce_to_target(
+    scope: Scope,
+    expression: Expression,
+    target: int,
+    typmod: int,
+    context: Coercion,
+    location: int | None = None,
+) -> Expression | None:
+    """`expression` as `target` with its modifier, or None when there is no such conversion."""
+    if expression.type == target:
+        return coerce_typmod(expression, typmod, context, scope)
+    own = _by_own_cast(scope, expression, target, context)
+    is_possible = can_coerce(expression.type, target, context)
+    if own is None and not is_possible and target not in ancestor_types(scope.shared.catalog, expression.type):
+        fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,))
+        return expression if fits else None
+    made = own or coerce_type(scope, expression, target, typmod, context, location)
+    return coerce_typmod(made, typmod, context, scope)
+
+
+def coerce_boolean(scope: Scope, expression: Expression, construct: str, location: int | None) -> Expression:
+    """A condition: boolean, not returning a set."""
+    return coerce_to_specific(scope, expression, oids.BOOL, construct, location)
+
+
+def coerce_to_specific(
+    scope: Scope, expression: Expression, target: int, construct: str, location: int | None
+) -> Expression:
+    """An operand of a construct that takes one type only, such as LIMIT; not returning a set."""
+    if expression.type != target:
+        made = coerce_to_target(scope, expression, target, -1, ASSIGNMENT, location)
+        if made is None:
+            raise scope.shared.error(
+                f"argument of {construct} must be type {type_name(scope, target)}, not type "
+                + type_name(scope, expression.type),
+                "42804",
+                location,
+            )
+        expression = made
+    if returns_set(expression):
+        raise scope.shared.error(f"argument of {construct} must not return a set", "42804", location)
+    return expression
+
+
+def returns_set(expression: Expression) -> bool:
+    """Whether the expression itself is a set-returning call."""
+    return isinstance(expression, Call) and expression.retset
+
+
+def choose_common_type(
+    scope: Scope,
+    expressions: Sequence[Expression],
+    construct: str,
+    locations: Sequence[int | None],
+) -> int:
+    """The common type of a construct's parts. Raises 42804 when there is none."""
+    found = common_type([e.type for e in expressions])
+    if isinstance(found, int):
+        return found
+    left, right = found
+    at = next((loc for e, loc in zip(expressions, locations, strict=False) if e.type == right), None)
+    raise scope.shared.error(
+        f"{construct} types {type_name(scope, left)} and {type_name(scope, right)} cannot be matched",
+        "42804",
+        at,
+    )
+
+
+def coerce_to_common(
+    scope: Scope, expression: Expression, target: int, construct: str, location: int | None
+) -> Expression:
+    """One part of a construct as the common type."""
+    if expression.type == target:
+        return expression
+    if not can_coerce(expression.type, target):
+        raise scope.shared.error(
+            f"{construct} could not convert type {type_name(scope, expression.type)} to " + type_name(scope, target),
+            "42846",
+            location,
+        )
+    return coerce_type(scope, expression, target, -1, IMPLICIT, location)
+
+
+def common_typmod(expressions: Sequence[Expression], target: int) -> int:
+    """The modifier that all parts share, if they had the common type to begin with."""
+    first = expressions[0].typmod
+    if first >= 0 and all(e.type == target and e.typmod == first for e in expressions):
+        return first
+    return -1
+
+
+def resolve_unknown(scope: Scope, expression: Expression, location: int | None) -> Expression:
+    """An expression that nothing gave a type is text."""
+    if expression.type != oids.UNKNOWN:
+        return expression
+    return coerce_type(scope, expression, oids.TEXT, -1, IMPLICIT, location)
+
+
+def field_of(expression: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
+    """A field of a row value; of a row constructor, simply its part."""
+    if isinstance(expression, RowExpr):
+        return expression.args[offset]
+    return FieldSelect(expression, offset, type_oid, typmod)

@@ -1,0 +1,464 @@
+"""Column references: names to columns, whole rows, fields, and what to say when there is no such name.
+
+Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformColumnRef), parse_relation.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.dispatch import bind, binds, location_of
+from shardforge.sql.bind.environment import USING_ALIAS
+from shardforge.sql.bind.expressions.calls import call_on_row
+from shardforge.sql.bind.expressions.casts import field_of, type_name
+from shardforge.sql.bind.expressions.rows import fields_of, relation_fields
+from shardforge.sql.bind.expressions.subscripts import subscript
+from shardforge.sql.bind.meanings import Referent
+from shardforge.sql.bind.missing import missing_column, missing_relation
+from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, VirtualItem
+from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.tables import XMAX, RowItem
+from shardforge.sql.bind.tree import Case, ColumnRef, Const, Expression, FieldSelect, NullTest, RowExpr, RowFact
+from shardforge.sql.catalog.collations import locale_of
+from shardforge.sql.catalog.inheritance import OWNER_COLUMN
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
+from shardforge.sql.types import oids
+from shardforge.sql.types.tid import Tid
+
+SYSTEM_COLUMNS = {
+    "ctid": (-1, oids.TID),
+    "xmin": (-2, oids.XID),
+    "cmin": (-3, oids.CID),
+    "xmax": (XMAX, oids.XID),
+    "cmax": (-5, oids.CID),
+    "tableoid": (-6, oids.OID),
+}
+"""Name -> (attnum, type)."""
+
+
+def names_of(fields: list[Node]) -> list[str]:
+    """The names of a ColumnRef's fields; '*' for a star."""
+    return [f["String"].get("sval", "") if "String" in f else "*" for f in fields]
+
+
+@binds("ColumnRef")
+def _bind_column_ref(scope: Scope, node: Node) -> Expression:
+    fields = node["fields"]
+    location = node.get("location", 0)
+    meanings = scope.shared.env.meanings
+    if meanings is not None and (referent := _referent(scope, names_of(fields), location)) is not None:
+        meanings.referents[id(node)] = referent
+    if len(fields) == 1:
+        first = fields[0]
+        if "String" not in first:
+            raise _star_misplaced(scope, location)
+        name = first["String"].get("sval", "")
+        if scope.shared.env.names is not None and not scope.shared.silent:
+            _note_name(scope, node, name)
+        return _bare(scope, name, location)
+    names = names_of(fields)
+    if names[-1] == "*":
+        found, _ = resolve_qualifier(scope, names, location)
+        if found is None:
+            variable = _or_variable(scope, names[:-1], None, location)
+            if variable is not None:
+                return variable
+            raise missing_relation(scope, names[-2], location)
+        return whole_row(scope, *found, location)
+    return _qualified(scope, names, location)
+
+
+def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
+    """The FROM item and column that a dotted name means; None for a variable, and for a name that means nothing."""
+    if len(names) > 1:
+        row, name = resolve_qualifier(scope, names, location)
+        if row is None:
+            return None
+        column = next((c for c in row[1].columns if c.name == name and not c.hidden), None)
+        return Referent(row[1], row[1].item.scalar if name == "*" else column)
+    found = _visible_column(scope, names[0], location)
+    if found is not None:
+        return Referent(found[1], found[2])
+    if names[0] in SYSTEM_COLUMNS and (tables := _stored_items(scope)):
+        return Referent(tables[0][1], None)
+    row = find_relation(scope, None, names[0], location)
+    return None if row is None else Referent(row[1], row[1].item.scalar)
+
+
+def _note_name(scope: Scope, node: Node, name: str) -> None:
+    """Note the qualified name of what a bare name means, so that it goes on meaning that."""
+    for level in scope.levels():
+        for visible in level.namespace:
+            if visible.unqualified and not (visible.lateral_only and not level.lateral_active):
+                for column in visible.columns:
+                    if column.name == name and not column.hidden:
+                        assert scope.shared.env.names is not None, "asked for"
+                        written = _written(level, [], visible, column)
+                        if len(written) == 1 or _level_of(scope, written[-2]) in (level, None):
+                            scope.shared.env.names.columns[id(node)] = (node, written)
+                        return
+
+
+def _level_of(scope: Scope, alias: str) -> Scope | None:
+    """The innermost level with a FROM item of that name."""
+    return next((lv for lv in scope.levels() if any(v.relation and v.alias == alias for v in lv.namespace)), None)
+
+
+def _star_misplaced(scope: Scope, location: int | None) -> QueryError:
+    return scope.shared.error('row expansion via "*" is not supported here', "0A000", location)
+
+
+def _bare(scope: Scope, name: str, location: int) -> Expression:
+    if scope.clause in _NO_COLUMNS:
+        raise scope.shared.error(_NO_COLUMNS[scope.clause], "0A000", location)
+    found = _or_variable(scope, [name], find_column(scope, name, location), location)
+    if found is not None:
+        return found
+    row = find_relation(scope, None, name, location)
+    if row is not None:
+        home, visible = row
+        return whole_row(scope, home, visible, location)
+    raise missing_column(scope, name, location)
+
+
+def _or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
+    """What a name means in the body of a routine: the column, or the variable. Raises 42702."""
+    variables = scope.shared.env.variables
+    if variables is None or scope.shared.silent or (column is not None and variables.preferred == "column"):
+        return column
+    variable = variables.find(names)
+    if variable is not None and column is not None and not variables.preferred:
+        raise scope.shared.error(
+            f'column reference "{".".join(names)}" is ambiguous',
+            "42702",
+            location,
+            detail="It could refer to either a PL/pgSQL variable or a table column.",
+        )
+    if isinstance(variable, FieldSelect) and locale_of(scope.shared.field_collation(variable)) is not None:
+        scope.shared.by_language = True
+    return column if variable is None else variable
+
+
+_NO_COLUMNS = {
+    "default": "cannot use column reference in DEFAULT expression",
+    "parameter": "cannot use column references here",
+}
+
+
+def find_column(scope: Scope, name: str, location: int | None) -> Expression | None:
+    """The column that an unqualified name means; None when there is none. Raises 42702."""
+    found = _visible_column(scope, name, location)
+    if found is not None:
+        return scope.use(found[2], found[0], location)
+    if name in SYSTEM_COLUMNS:
+        return _system_column(scope, name, location)
+    return None
+
+
+def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scope, Visible, RangeColumn] | None:
+    for level in scope.levels():
+        found = None
+        for visible in level.namespace:
+            if not visible.unqualified or (visible.lateral_only and not level.lateral_active):
+                continue
+            for column in visible.columns:
+                if column.name == name and not column.hidden:
+                    if found is not None:
+                        raise scope.shared.error(f'column reference "{name}" is ambiguous', "42702", location)
+                    _check_lateral(scope, visible, location)
+                    found = level, visible, column
+        if found is not None:
+            return found
+    return None
+
+
+def _stored_items(scope: Scope) -> list[tuple[Scope, Visible]]:
+    """The items whose system columns a bare name may mean, the innermost first."""
+    return [
+        (level, visible)
+        for level in scope.levels()
+        for visible in level.namespace
+        if visible.unqualified and visible.relation and _is_stored(visible.item)
+    ]
+
+
+def _system_column(scope: Scope, name: str, location: int | None) -> Expression | None:
+    tables = _stored_items(scope)
+    if not tables:
+        return None
+    level, visible = tables[0]
+    if len([v for home, v in tables if home is level]) > 1:
+        raise scope.shared.error(f'column reference "{name}" is ambiguous', "42702", location)
+    return _system_of(scope, level, visible.item, name, location)
+
+
+def _is_stored(item: RangeItem) -> bool:
+    """Whether the item is a table, a catalog table included: such have system columns."""
+    return item.table is not None or isinstance(item, VirtualItem)
+
+
+def _system_of(scope: Scope, home: Scope, item: RangeItem, name: str, location: int | None) -> Expression:
+    attnum, type_oid = SYSTEM_COLUMNS[name]
+    if item.table is not None:
+        scope.shared.env.needs.system_column(item.table.id, attnum)
+    if isinstance(item, RowItem):
+        return _of_row(scope, home, item, name, location)
+    if attnum != -6 and isinstance(item, VirtualItem):
+        return Const(Tid(0) if name == "ctid" else 0, type_oid)
+    return scope.use(item.system_column(name, attnum, type_oid), home, location)
+
+
+def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int | None) -> Expression:
+    """A system column of a row at hand: what follows from its stored columns, or nothing."""
+    type_oid = SYSTEM_COLUMNS[name][1]
+    assert item.table is not None, "a row at hand is a table's"
+    if name == "tableoid" and item.owner is not None:
+        return ColumnRef(item.owner, type_oid)
+    if name == "tableoid":
+        owner = next((column for column in item.columns if column.attnum == OWNER_COLUMN), None)
+        return Const(item.table.id, type_oid) if owner is None else scope.use(owner, home, location)
+    if name == "xmax" and item.xmax is not None:
+        return ColumnRef(item.xmax, type_oid)
+    if name not in ("ctid", "xmin"):
+        return Const(0, type_oid)
+    if not item.table.layouts:  # the table is being made
+        raise scope.shared.error(f'system column "{name}" reference in check constraint is invalid', "42P10", location)
+    by_number = {column.attnum: column for column in item.columns}
+    args = tuple(scope.use(by_number[attnum], home, location) for attnum, _ in item.table.layouts[-1])
+    return RowFact(name, item.table, args, type_oid)
+
+
+def _check_lateral(scope: Scope, visible: Visible, location: int | None) -> None:
+    if visible.lateral_only and not visible.lateral_ok:
+        raise scope.shared.error(
+            f'invalid reference to FROM-clause entry for table "{visible.alias}"',
+            "42P10",
+            location,
+            detail="The combining JOIN type must be INNER or LEFT for a LATERAL reference.",
+        )
+
+
+def find_relation(scope: Scope, schema: str | None, name: str, location: int | None) -> tuple[Scope, Visible] | None:
+    """The FROM item that a relation name means. Raises 42P09."""
+    wanted = 0
+    if schema is not None:
+        try:
+            relation = scope.shared.catalog.relation(schema, name, scope.shared.env.search_path)
+        except QueryError:
+            return None
+        if relation is None:
+            return None
+        wanted = relation.id
+    for level in scope.levels():
+        found: Visible | None = None
+        for visible in level.namespace:
+            if not visible.relation or visible.alias != name:
+                continue
+            if visible.lateral_only and not level.lateral_active:
+                continue
+            if schema is not None and (visible.item.relation_id != wanted or visible.item.aliased):
+                continue
+            if found is not None:
+                raise scope.shared.error(f'table reference "{name}" is ambiguous', "42P09", location)
+            _check_lateral(scope, visible, location)
+            found = visible
+        if found is not None:
+            return level, found
+    return None
+
+
+def column_of(scope: Scope, home: Scope, visible: Visible, name: str, location: int | None) -> Expression | None:
+    """A named column of one FROM item."""
+    found: RangeColumn | None = None
+    for column in visible.columns:
+        if column.name == name and not column.hidden:
+            if found is not None:
+                raise scope.shared.error(f'column reference "{name}" is ambiguous', "42702", location)
+            found = column
+    if found is not None:
+        return scope.use(found, home, location)
+    if name in SYSTEM_COLUMNS and _is_stored(visible.item):
+        return _system_of(scope, home, visible.item, name, location)
+    return None
+
+
+def _qualified(scope: Scope, names: list[str], location: int) -> Expression:
+    if scope.clause in _NO_COLUMNS:
+        raise scope.shared.error(_NO_COLUMNS[scope.clause], "0A000", location)
+    found, column = resolve_qualifier(scope, names, location)
+    expression = None if found is None else column_of(scope, *found, column, location)
+    expression = _or_variable(scope, names, expression, location)
+    if expression is not None:
+        return expression
+    if found is not None:
+        row_type = found[1].item.row_type
+        computed = call_on_row(scope, whole_row(scope, *found, location), column, location) if row_type else None
+        if computed is not None:
+            return computed
+        raise missing_column(scope, column, location, qualifier=found[1].alias or names[-2])
+    raise missing_relation(scope, names[-2], location)
+
+
+def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tuple[Scope, Visible] | None, str]:
+    """The FROM item that all but the last of `names` mean, and the last name."""
+    *qualifier, column = names
+    if len(qualifier) == 3:
+        if qualifier[0] != scope.shared.catalog.database.name:
+            raise scope.shared.error(
+                f"cross-database references are not implemented: {'.'.join(names)}",
+                "0A000",
+                location,
+            )
+        qualifier = qualifier[1:]
+    if len(qualifier) > 2:
+        raise scope.shared.error(
+            f"improper qualified name (too many dotted names): {'.'.join(names)}", "42601", location
+        )
+    schema = qualifier[0] if len(qualifier) == 2 else None
+    return find_relation(scope, schema, qualifier[-1], location), column
+
+
+def select_field(scope: Scope, base: Expression, name: str, location: int | None) -> Expression:
+    """(base).name"""
+    stored = STORED_FIELD.fullmatch(name)
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    if stored is not None and catalog is None:
+        return field_of(base, int(stored[2]), int(stored[3]), int(stored[4]))
+    shape = fields_of(scope.shared, base)
+    if shape is not None:
+        for offset, (own, type_oid, typmod) in enumerate(shape):
+            if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
+                return field_of(base, offset, type_oid, typmod)
+        computed = None if base.type == oids.RECORD else call_on_row(scope, base, name, location)
+        if computed is not None:
+            return computed
+        if base.type == oids.RECORD:
+            raise scope.shared.error(f'could not identify column "{name}" in record data type', "42703", location)
+        raise scope.shared.error(
+            f'column "{name}" not found in data type {type_name(scope, base.type)}',
+            "42703",
+            location,
+        )
+    if base.type == oids.RECORD:
+        raise scope.shared.error(f'could not identify column "{name}" in record data type', "42703", location)
+    raise scope.shared.error(
+        f"column notation .{name} applied to type {type_name(scope, base.type)}, which is not a composite type",
+        "42809",
+        location,
+    )
+
+
+def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None) -> Expression:
+    """A FROM item's row as one value; NULL where an outer join found no row."""
+    item = visible.item
+    if item.scalar is not None:
+        return scope.use(item.scalar, home, location)
+    columns = [c for c in visible.columns if not c.hidden]
+    # A table's row has the names of its type, whatever aliases the query gives the columns.
+    own = relation_fields(scope.shared, item.row_type) if item.row_type and scope.shared.catalog is not None else None
+    row = RowExpr(
+        tuple(scope.use(column, home, location) for column in columns),
+        tuple(field[0] for field in own) if own and len(own) == len(columns) else tuple(c.name for c in columns),
+        visible.row_type or item.row_type or oids.RECORD,
+    )
+    if not item.nullable:
+        return row
+    if isinstance(item, JoinItem):
+        raise scope.shared.unsupported("a whole-row reference to a join on the nullable side of another", location)
+    key = scope.use(item.presence(), home, location)
+    return Case(((NullTest(key, negated=True), row),), None, row.type)
+
+
+def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
+    """The columns of `*` or `qualifier.*`, with their names."""
+    names, location = names_of(node["fields"]), node.get("location", 0)
+    home = scope
+    if len(names) == 1:
+        items = [visible for visible in scope.namespace if visible.unqualified]
+        if not items:
+            raise scope.shared.error("SELECT * with no tables specified is not valid", "42601", location)
+    else:
+        row, _ = resolve_qualifier(scope, names, location)
+        if row is None:
+            variable = _or_variable(scope, names[:-1], None, location)
+            if variable is not None:
+                return list(expand_row(scope, variable, location))
+            raise missing_relation(scope, names[-2], location)
+        home, visible = row
+        items = [visible]
+    columns = [(visible, column) for visible in items for column in visible.columns if not column.hidden]
+    uses = scope.shared.env.names
+    if uses is not None:
+        uses.stars[id(node)] = (node, [_written(scope, names[:-1], *column) for column in columns])
+    meanings = scope.shared.env.meanings
+    if meanings is not None:
+        meanings.stars[id(node)] = [Referent(*column) for column in columns]
+    return [(column.name, scope.use(column, home, location)) for _, column in columns]
+
+
+def _written(scope: Scope, qualifier: list[str], visible: Visible, column: RangeColumn) -> list[str]:
+    """How a column that `*` stands for can be named."""
+    if qualifier:
+        return [*qualifier, column.name]
+    uses = scope.shared.env.names
+    if uses is not None and visible.alias is None and id(column) in uses.merged:
+        _, join = uses.merged[id(column)]
+        if "join_using_alias" in join:
+            return [join["join_using_alias"]["aliasname"], column.name]
+        return [uses.using_aliases.setdefault(id(join), f"{USING_ALIAS}{len(uses.using_aliases) + 1}"), column.name]
+    alias = visible.alias or column.item.alias
+    if alias is None:
+        return [column.name]
+    if sum(other.alias == alias and other.relation for other in scope.namespace) == 1:
+        return [alias, column.name]
+    relation: Any = scope.shared.catalog.relation_by_id(column.item.relation_id)
+    return [*scope.shared.catalog.qualified_name(relation), column.name]
+
+
+def expand_row(scope: Scope, base: Expression, location: int | None) -> Iterator[tuple[str, Expression]]:
+    """The fields of a row value: (base).*"""
+    shape = fields_of(scope.shared, base)
+    if shape is None:
+        if base.type == oids.RECORD:
+            raise scope.shared.error("record type has not been registered", "42809", location)
+        raise scope.shared.error(f"type {type_name(scope, base.type)} is not composite", "42809", location)
+    for offset, (name, type_oid, typmod) in enumerate(shape):
+        yield name, field_of(base, offset, type_oid, typmod)
+
+
+@binds("A_Indirection")
+def _bind_indirection(scope: Scope, node: Node) -> Expression:
+    base = bind(scope, node["arg"])
+    location = location_of(node["arg"])
+    pending: list[Node] = []
+    for step in node["indirection"]:
+        if "A_Indices" in step:
+            pending.append(step["A_Indices"])
+            continue
+        if pending:
+            base = subscript(scope, base, pending, location)
+            pending = []
+        if "A_Star" in step:
+            raise _star_misplaced(scope, None)
+        name = step["String"].get("sval", "")
+        row = node["arg"].get("ColumnRef")
+        if row is not None and isinstance(base, (RowExpr, Case)) and base.type != oids.RECORD:
+            shape = fields_of(scope.shared, base) or ()
+            if name not in [own for own, _, _ in shape] and call_on_row(scope, base, name, location) is None:
+                shown = f"{names_of(row['fields'])[-1]}.{name}"
+                raise scope.shared.error(f"column {shown} does not exist", "42703", location)
+        _note_field(scope, step, base, name)
+        base = select_field(scope, base, name, location)
+    return subscript(scope, base, pending, location) if pending else base
+
+
+def _note_field(scope: Scope, step: Node, base: Expression, name: str) -> None:
+    """Tell whoever asks what names mean which column of a relation's row type a step selects."""
+    uses = scope.shared.env.names
+    row = None if uses is None or base.type == oids.RECORD else scope.shared.catalog.row_type(base.type)
+    if uses is not None and row is not None:
+        found = next((column.id for column in row.columns if column.name == name and not column.dropped), 0)
+        uses.steps[id(step)] = (step, row.id, found)

@@ -1,0 +1,56 @@
+"""Calls of the functions that are made with a range type, and have its name: `floatrange(1, 2)`.
+
+They are those of int4range over other types, so that they need no rows of their own.
+Source: PostgreSQL 15, src/backend/commands/typecmds.c (makeRangeConstructors, makeMultirangeConstructors).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Any
+
+from shardforge.sql import pgdata
+from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, choose
+from shardforge.sql.bind.extensions import stored_type_name
+from shardforge.sql.bind.scope import Scope
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import type_by_oid
+from shardforge.storedtypes import RANGE_OIDS, multirange_of, range_of, subtype_of
+
+
+@cache
+def _constructors(oid: int) -> tuple[pgdata.ProcRow, ...]:
+    """The functions that make values of a user's range or multirange type."""
+    ranges = range_of(oid)
+    like = multirange_of(oids.INT4RANGE) if ranges else oids.INT4RANGE
+    below = ranges or subtype_of(oid)
+    known = {oids.INT4: below, oids.INT4RANGE: below, type_by_oid(oids.INT4RANGE).array: type_by_oid(below).array}
+    return tuple(
+        row._replace(
+            proargtypes=tuple(known.get(argument, argument) for argument in row.proargtypes),
+            provariadic=known.get(row.provariadic, 0),
+            prorettype=oid,
+        )
+        for row in pgdata.procs_named(type_by_oid(like).name)
+    )
+
+
+def is_constructor(proc: int, result: int) -> bool:
+    """Whether a call makes a value of a user's range type."""
+    return result in RANGE_OIDS and any(row.oid == proc for row in _constructors(result))
+
+
+def range_constructor(
+    scope: Scope, name: Sequence[str], actual: tuple[int, ...], *, expand: bool
+) -> FunctionCandidate | None:
+    """The constructor that a name means, by the search path."""
+    catalog: Any = scope.shared.catalog
+    oid = stored_type_name(name)
+    if not oid and catalog is not None:
+        oid = catalog.user_type(name[-2] if len(name) > 1 else None, name[-1], scope.shared.env.search_path)
+    if oid not in RANGE_OIDS or not subtype_of(range_of(oid) or oid):
+        return None
+    usable = [candidate(row, len(actual), (), expand=expand) for row in _constructors(oid)]
+    found = choose(actual, [one for one in usable if one is not None])
+    return found if isinstance(found, FunctionCandidate) else None

@@ -1,0 +1,278 @@
+"""GROUP BY: keys, grouping sets, and the rewriting of everything above to use them.
+
+After grouping, an expression may use the group keys, aggregates, and columns that the keys determine (a table's
+primary key determines its columns). `Regrouping` replaces the first two by their columns, adds the third as
+further keys and refuses the rest. Source: PostgreSQL 15, src/backend/parser/parse_agg.c (parseCheckAggregates,
+check_ungrouped_columns, expand_grouping_sets), parse_clause.c (transformGroupClause).
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import fields, is_dataclass, replace
+from functools import cache
+from typing import TYPE_CHECKING, Any, cast
+
+from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.scope import RangeColumn, Scope
+from shardforge.sql.bind.tree import (
+    Aggregate,
+    Call,
+    ColumnId,
+    ColumnRef,
+    Expression,
+    ProjectSet,
+    Relation,
+    Subquery,
+)
+from shardforge.sql.bind.walk import EXPRESSIONS, has_set, nodes, references
+from shardforge.sql.catalog.relations import VirtualTable
+
+if TYPE_CHECKING:
+    from shardforge.sql.bind.query.targets import Target
+
+MAX_SETS = 4096
+
+
+class Keys:
+    """The distinct GROUP BY expressions, in order."""
+
+    def __init__(self) -> None:
+        self.expressions: list[Expression] = []
+        self._entries: dict[int, Target] = {}
+        """By offset: the entry of the select list that the key was named as."""
+
+    def add(self, target: Target, *, listed: bool) -> int:
+        """The offset of the key that an expression is. `listed`: it is an entry of the select list.
+
+        A constant is a key as that entry alone: it stays itself in all other expressions, where a grouping set
+        without the key would make it NULL. So is the second of two equal entries, which other sets may have.
+        """
+        if target.key is not None:
+            return target.key
+        alone = _is_constant(target.expression)
+        for offset, known in enumerate(self.expressions):
+            if not alone and same(known, target.expression):
+                if not listed or self._entries.get(offset, target) is target:
+                    return offset
+                alone = True
+        self.expressions.append(target.expression)
+        offset = len(self.expressions) - 1
+        if listed:
+            self._entries[offset] = target
+        if alone:
+            target.key = offset
+        return offset
+
+
+Set = tuple[int, ...]
+
+
+def rollup(parts: list[Set]) -> list[Set]:
+    """ROLLUP (a, b): (a, b), (a), ()"""
+    return [tuple(itertools.chain(*parts[:n])) for n in range(len(parts), -1, -1)]
+
+
+def cube(parts: list[Set]) -> list[Set]:
+    """CUBE (a, b): every subset."""
+    found = []
+    for mask in range(2 ** len(parts) - 1, -1, -1):
+        chosen = [part for i, part in enumerate(parts) if mask & (1 << (len(parts) - 1 - i))]
+        found.append(tuple(itertools.chain(*chosen)))
+    return found
+
+
+def combine(items: list[list[Set]], *, distinct: bool) -> list[Set]:
+    """The cross product of the GROUP BY items' sets, each without repeated keys."""
+    sets = [tuple(dict.fromkeys(itertools.chain(*choice))) for choice in itertools.product(*items)]
+    if distinct:
+        unique: dict[frozenset[int], Set] = {}
+        for each in sets:
+            unique.setdefault(frozenset(each), each)
+        sets = list(unique.values())
+    return sets
+
+
+class Regrouping:
+    """Rewrites expressions over the rows before grouping to ones over the groups."""
+
+    def __init__(self, scope: Scope, keys: list[Expression], sets: list[Set] | None) -> None:
+        self.scope = scope
+        self.keys = [(scope.shared.new_column(), key) for key in keys]
+        self.sets = sets
+        self._plain = {key.column: column for column, key in reversed(self.keys) if isinstance(key, ColumnRef)}
+        self._complex = [(c, key) for c, key in self.keys if not isinstance(key, ColumnRef) and not _is_constant(key)]
+        self._extra: dict[ColumnId, ColumnId] = {}
+        self._made: set[ColumnId] = {column for column, _ in self.keys}
+        self._common = self._common_keys()
+        self._kept = {c for window in scope.windows for c, _ in window.calls}
+        self._kept |= scope.aggregates.keys() | scope.grouping.keys()
+        self._depth = 0
+        self._detail = ""
+        """What an error about a column adds."""
+
+    def _common_keys(self) -> set[ColumnId]:
+        """Plain columns that are in every grouping set."""
+        offsets = set(range(len(self.keys)))
+        for each in self.sets or ():
+            offsets &= set(each)
+        found = set()
+        for offset in offsets:
+            key = self.keys[offset][1]
+            if isinstance(key, ColumnRef):
+                found.add(key.column)
+        return found
+
+    def target(self, target: Target) -> Expression:
+        """An entry of the select list over the groups."""
+        if target.key is None:
+            return cast("Expression", self.apply(target.expression))
+        column, key = self.keys[target.key]
+        return ColumnRef(column, key.type, key.typmod)
+
+    def apply(self, value: Any) -> Any:
+        """`value` (an expression, or a tuple holding some) over the groups."""
+        if isinstance(value, tuple):
+            if not value:
+                return value
+            items = tuple(self.apply(item) for item in value)
+            return items if any(a is not b for a, b in zip(items, value, strict=True)) else value
+        if isinstance(value, ColumnRef):
+            return self._reference(value)
+        if not is_dataclass(value) or isinstance(value, (VirtualTable, type)):
+            return value
+        if isinstance(value, EXPRESSIONS):
+            for column, key in self._complex:
+                if same(key, value):
+                    return ColumnRef(column, key.type, key.typmod)
+        if isinstance(value, Subquery):
+            return self._subquery(value)
+        updates = {}
+        for name in _names(type(value)):
+            inner = getattr(value, name)
+            if isinstance(inner, tuple) or is_dataclass(inner):
+                changed = self.apply(inner)
+                if changed is not inner:
+                    updates[name] = changed
+        return replace(value, **updates) if updates else value
+
+    def check_direct(self, arguments: tuple[Expression, ...]) -> None:
+        """Arguments before WITHIN GROUP are the same for all rows of a group. Raises: 42803."""
+        self._detail = "Direct arguments of an ordered-set aggregate must use only grouped columns."
+        found, self._detail = self.apply(arguments), ""
+        if found is not arguments and self.sets is not None and len(self.sets) > 1:
+            raise self.scope.shared.unsupported("a column before WITHIN GROUP with grouping sets")
+
+    def _subquery(self, value: Subquery) -> Subquery:
+        self._depth += 1
+        query = self.apply(value.query)
+        self._depth -= 1
+        test = None if value.test is None else self.apply(value.test)
+        if query is value.query and test is value.test:
+            return value
+        used = references(query)
+        outer = [c for c in value.outer if c in used and c not in self.scope.own]
+        outer += [c for c in sorted(used & self._made) if c not in outer]
+        return replace(value, query=query, test=test, outer=tuple(outer))
+
+    def _reference(self, reference: ColumnRef) -> ColumnRef:
+        column = reference.column
+        key = self._plain.get(column) or self._extra.get(column)
+        if key is not None:
+            return ColumnRef(key, reference.type, reference.typmod)
+        if column in self._kept:
+            return reference
+        owned = self.scope.own.get(column)
+        if owned is None:
+            return reference
+        if self._determined(owned):
+            made = self.scope.shared.new_column()
+            self._extra[column] = made
+            self._made.add(made)
+            self.keys.append((made, ColumnRef(column, reference.type, reference.typmod)))
+            if self.sets is not None:
+                offset = len(self.keys) - 1
+                self.sets = [(*each, offset) for each in self.sets]
+            return ColumnRef(made, reference.type, reference.typmod)
+        name = owned.name if owned.item.alias is None else f"{owned.item.alias}.{owned.name}"
+        if self._depth:
+            message = f'subquery uses ungrouped column "{name}" from outer query'
+        else:
+            message = f'column "{name}" must appear in the GROUP BY clause or be used in an aggregate function'
+        location = self.scope.shared.location_of(reference)
+        raise self.scope.shared.error(message, "42803", location, detail=self._detail)
+
+    def _determined(self, column: RangeColumn) -> bool:
+        """Whether the keys hold the primary key of the column's table."""
+        table = column.item.table
+        if table is None or not table.indexes:
+            return False
+        primary = table.indexes[0]
+        if not primary.primary:
+            return False
+        wanted = {part.column_id for part in primary.columns}
+        held = {
+            self.scope.own[c].attnum
+            for c in self._common
+            if c in self.scope.own and self.scope.own[c].item is column.item
+        }
+        if not wanted <= held or any(c.hidden and c.id in wanted for c in table.columns):
+            return False
+        asked = self.scope.shared.env.grouping_keys
+        if asked is not None:
+            asked.add(primary.constraint_oid)
+        return True
+
+    def relation(self, below: Relation) -> Aggregate:
+        """The Aggregate node; call it when all expressions have been rewritten."""
+        scope = self.scope
+        grouping = []
+        for column, args in scope.grouping.items():
+            grouping.append((column, tuple(self._offset(arg) for arg in args)))
+        if any(has_set(key) for _, key in self.keys):
+            below = self._expand_keys(below)
+        return Aggregate(
+            below,
+            tuple(self.keys),
+            tuple(scope.aggregates.items()),
+            None if self.sets is None else tuple(self.sets),
+            tuple(grouping),
+        )
+
+    def _expand_keys(self, below: Relation) -> ProjectSet:
+        """Keys that return sets are expanded below the grouping; what it needs besides is passed through."""
+        outputs: list[tuple[ColumnId, Expression]] = []
+        for position, (column, key) in enumerate(self.keys):
+            if has_set(key):
+                made = self.scope.shared.new_column()
+                outputs.append((made, key))
+                self.keys[position] = (column, ColumnRef(made, key.type, key.typmod))
+        passed = {
+            part.column: part
+            for part in nodes((self.keys, tuple(self.scope.aggregates.values())))
+            if isinstance(part, ColumnRef) and part.column in self.scope.own
+        }
+        outputs += [(c, ColumnRef(c, part.type, part.typmod)) for c, part in passed.items()]
+        return ProjectSet(below, tuple(outputs))
+
+    def _offset(self, argument: Expression) -> int:
+        for offset, (_, key) in enumerate(self.keys):
+            if same(key, argument):
+                return offset
+        raise self.scope.shared.error(
+            "arguments to GROUPING must be grouping expressions of the associated query level",
+            "42803",
+        )
+
+
+def _is_constant(expression: Expression) -> bool:
+    """Whether it has one value, whatever the row and the time."""
+    return not any(
+        isinstance(part, (ColumnRef, Subquery)) or (isinstance(part, Call) and (part.volatile != "i" or part.retset))
+        for part in nodes(expression)
+    )
+
+
+@cache
+def _names(kind: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(kind))

@@ -1,0 +1,63 @@
+"""TABLESAMPLE: a condition on the rows of a table, before any other. SYSTEM_ROWS takes the first of a random order.
+
+Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeTableSample).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.expressions.casts import EXPLICIT, call_function, coerce_to_target
+from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
+from shardforge.sql.bind.extensions import sources
+from shardforge.sql.bind.query.from_items import RangeItem, TableItem
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tree import Call, Expression, Filter, Limit, Sort, SortKey
+from shardforge.sql.bind.typenames import strings
+from shardforge.sql.types import oids
+
+_METHODS: Final = ("bernoulli", "system")
+_DRAWN: Final = 3313
+"""bernoulli(internal), which is given the share; or the number of rows, which it checks."""
+_DRAWN_AGAIN: Final = 3314
+"""system(internal), which is given the share, the row's place and the seed."""
+_RANDOM: Final = 1598
+
+
+def sample(scope: Scope, item: RangeItem, node: Node) -> None:
+    """Have a FROM item give some of its rows. Raises: 0A000, 42704, 2202H."""
+    shared, location = scope.shared, node.get("location", 0)
+    if not isinstance(item, TableItem):
+        raise shared.error("TABLESAMPLE clause can only be applied to tables and materialized views", "0A000", location)
+    method = strings(node["method"])[-1]
+    by_rows = method == "system_rows" and "tsm_system_rows" in sources(shared, strings(node["method"]))
+    if method not in _METHODS and not by_rows:
+        raise shared.error(f"tablesample method {method} does not exist", "42704", location)
+    given = node.get("args", [])
+    if len(given) != 1:
+        raise shared.error(f"tablesample method {method} requires 1 argument, not {len(given)}", "2202H", location)
+    if by_rows:
+        if "repeatable" in node:
+            raise shared.error(f"tablesample method {method} does not support REPEATABLE", "0A000", location)
+        count = Call(_DRAWN, (_number(scope, given[0], oids.INT8),), oids.INT8, strict=False)
+        order = (SortKey(call_function(shared, _RANDOM, ()), descending=False, nulls_first=False),)
+        item.sample = lambda rows: Limit(Sort(rows, order), count, None)
+        return
+    share = _number(scope, given[0], oids.FLOAT4)
+    if "repeatable" not in node:
+        item.sample = partial(Filter, condition=Call(_DRAWN, (share,), oids.BOOL, volatile="v", strict=False))
+        return
+    number, kind = SYSTEM_COLUMNS["ctid"]
+    place = scope.use(item.system_column("ctid", number, kind), scope, None)
+    args = (share, place, _number(scope, node["repeatable"], oids.FLOAT8))
+    item.sample = partial(Filter, condition=Call(_DRAWN_AGAIN, args, oids.BOOL, strict=False))
+
+
+def _number(scope: Scope, node: Node, wanted: int) -> Expression:
+    value = bind_in(scope, node, "from_function")
+    made = coerce_to_target(scope, value, wanted, -1, EXPLICIT, location_of(node))
+    if made is None:
+        raise scope.shared.error("the argument of TABLESAMPLE must be a number", "42804", location_of(node))
+    return made
