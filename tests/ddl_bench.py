@@ -14,7 +14,7 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl import execute_ddl
-from shardforge.sql.execute.deferral import Deferral
+from shardforge.sql.execute.constraints.deferral import Deferral
 from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import parse
 from shardforge.sql.session.catalog_functions import CatalogFunctions

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from shardforge.sql.execute import fewrows
 from shardforge.sql.execute.executable import Executable
+from shardforge.sql.execute.fastpath import fewrows
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
 

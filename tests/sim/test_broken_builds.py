@@ -18,7 +18,7 @@ from shardforge.shard.pending import PendingCommit
 from shardforge.sim.faults import KINDS
 from shardforge.sim.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
-from shardforge.sql.execute import deferrable_keys
+from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.session import commit_key
 from shardforge.sql.session.past import Past

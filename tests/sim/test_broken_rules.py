@@ -22,7 +22,7 @@ from shardforge.shard.split import Division
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
-from shardforge.sql.execute.referring_rows import ReferringRows
+from shardforge.sql.execute.constraints.referring_rows import ReferringRows
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import commit

@@ -19,7 +19,7 @@ from shardforge.sql.bulk.messages import MadeFile, Twice
 from shardforge.sql.bulk.runs import Runs
 from shardforge.sql.bulk.terms import TermMaker
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
-from shardforge.sql.execute.rowwriter import RowWriter
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.types import oids
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine

@@ -35,7 +35,7 @@ from shardforge.sql.ddl.rewrite import rewrite_columns
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.statistics import retext_statistics
 from shardforge.sql.ddl.types import column_type
-from shardforge.sql.execute.key_types import check_comparable
+from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below

@@ -28,7 +28,7 @@ from shardforge.sql.ddl.statistics import statistics_of
 from shardforge.sql.ddl.table_texts import retexted
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.ddl.user_types import composites_over
-from shardforge.sql.execute.rowwriter import stored_positions
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record

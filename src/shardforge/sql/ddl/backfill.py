@@ -27,10 +27,10 @@ from shardforge.sql.ddl.bulk import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.files import copy_by_files
 from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.execute.constraints.key_types import KeyTypes
+from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.key_types import KeyTypes
-from shardforge.sql.execute.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.types.registry import output_function
@@ -171,7 +171,7 @@ def shown_values(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) ->
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
-    """The entries of one index, to be removed. The guards of its constraint stay (`execute.deferrable_keys`)."""
+    """The entries of one index, to be removed. The guards of its constraint stay (`execute.constraints.deferrable_keys`)."""
     unguarded = replace(index, deferrable=False, exclusion=())
     indexes = tuple(unguarded if one.id == index.id else one for one in table.indexes)
     return codec.Dropped(replace(table, indexes=indexes), (index.number,))

@@ -35,7 +35,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.create_index import define_index
 from shardforge.sql.ddl.drop_index import check_droppable, release_unique
 from shardforge.sql.ddl.files import fill_by_files
-from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 ROWS_A_BATCH: Final = 200

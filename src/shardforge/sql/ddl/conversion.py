@@ -26,7 +26,7 @@ from shardforge.sql.ddl.backfill import (
 from shardforge.sql.ddl.bulk import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.files import copy_by_files
-from shardforge.sql.execute.rowwriter import IndexWriter, row_codec
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, row_codec
 from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.txn.coordinator import Transaction
 

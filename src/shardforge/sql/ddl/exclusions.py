@@ -1,4 +1,4 @@
-"""EXCLUDE: an index with an operator for each column. Its rows are compared by `execute.exclusions`.
+"""EXCLUDE: an index with an operator for each column. Its rows are compared by `execute.constraints.exclusions`.
 
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ComputeIndexAttrs), src/backend/executor/execIndexing.c.
 """
@@ -26,7 +26,7 @@ from shardforge.sql.ddl.definition import ExclusionDefinition
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.partition_keys import no_exclusions
 from shardforge.sql.ddl.storage_options import kept, read_options
-from shardforge.sql.execute.exclusions import Comparison, conflict_detail
+from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
 from shardforge.sql.pgdata import OperatorRow
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type

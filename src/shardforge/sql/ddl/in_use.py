@@ -11,10 +11,10 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.constraints.deferrable_keys import Timing
+from shardforge.sql.execute.constraints.deferral import Pending
 from shardforge.sql.execute.context import ExecContext, Run
-from shardforge.sql.execute.deferrable_keys import Timing
-from shardforge.sql.execute.deferral import Pending
-from shardforge.sql.execute.partitions import tables_of
+from shardforge.sql.execute.dml.partitions import tables_of
 from shardforge.sql.plan import nodes
 
 

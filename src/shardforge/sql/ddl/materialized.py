@@ -29,7 +29,7 @@ from shardforge.sql.ddl.truncate import empty
 from shardforge.sql.ddl.view_ddl import uses_temporary
 from shardforge.sql.ddl.view_query import resolve_query, stored_text
 from shardforge.sql.execute.context import Run, portions
-from shardforge.sql.execute.target import Changed, Target
+from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.plan.changes import ChangePlanner
 
 COMPUTED: Final = "computed"

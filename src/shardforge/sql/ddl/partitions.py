@@ -47,8 +47,8 @@ from shardforge.sql.ddl.definition import CheckDefinition, ColumnDefinition, Def
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.partition_keys import check_indexes, columns_in
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.rowwriter import stored_positions
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.stored.chosen_names import index_names, object_names
 from shardforge.sql.stored.definitions import collation_below

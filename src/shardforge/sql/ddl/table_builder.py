@@ -42,7 +42,7 @@ from shardforge.sql.ddl.names import find, missing, schema_of, shown, split_name
 from shardforge.sql.ddl.partition_keys import check_unique
 from shardforge.sql.ddl.sequence_options import apply_options, options_by_name
 from shardforge.sql.ddl.statement_rights import may_reference
-from shardforge.sql.execute.key_types import check_comparable
+from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid

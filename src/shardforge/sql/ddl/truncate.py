@@ -20,7 +20,7 @@ from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.partitions import lineage
 from shardforge.sql.ddl.sequence_ddl import restarted
 from shardforge.sql.execute.context import Run
-from shardforge.sql.execute.triggers import TRUNCATE, Triggers, triggers_of
+from shardforge.sql.execute.dml.triggers import TRUNCATE, Triggers, triggers_of
 
 
 async def truncate(ddl: Ddl, node: Node) -> str:

@@ -12,9 +12,9 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, Span
 from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.dml.rowwriter import picker, row_codec, row_facts, stored_positions
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.execute.rowwriter import picker, row_codec, row_facts, stored_positions
 from shardforge.sql.plan.nodes import Access, Bound, Match
 
 Pair: TypeAlias = tuple[bytes, bytes]

@@ -15,9 +15,9 @@ from shardforge.sql.catalog.narrowing import FINDERS, relations_with
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.execute.access import TABLE_OID
 from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators import Batches, Operator, chunks
-from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.nodes import VirtualTableScan

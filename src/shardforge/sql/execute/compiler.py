@@ -19,8 +19,8 @@ from shardforge.sql.execute import (
     windows,
 )
 from shardforge.sql.execute.catalog_scans import VirtualScan
-from shardforge.sql.execute.change import compile_change, table_change
-from shardforge.sql.execute.merge import Merge
+from shardforge.sql.execute.dml.change import compile_change, table_change
+from shardforge.sql.execute.dml.merge import Merge
 from shardforge.sql.execute.nearest import NearestRows
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.plan import nodes

@@ -19,7 +19,7 @@ from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute.deferral import Deferral, Pending
+from shardforge.sql.execute.constraints.deferral import Deferral, Pending
 from shardforge.sql.execute.spill import SpillFile, SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext

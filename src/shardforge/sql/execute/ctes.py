@@ -17,10 +17,10 @@ from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
-from shardforge.sql.execute.rowwriter import picker
 
 T = TypeVar("T")
 

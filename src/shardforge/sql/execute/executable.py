@@ -20,19 +20,19 @@ from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
 from shardforge.sql.execute.ctes import with_changes
-from shardforge.sql.execute.encoded import EncodedInsert, Portion
-from shardforge.sql.execute.fewrows import FewRows, few_rows
-from shardforge.sql.execute.firstlock import FirstLock
-from shardforge.sql.execute.insert import Insert
-from shardforge.sql.execute.instead import InsertThroughTriggers
+from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
+from shardforge.sql.execute.dml.insert import Insert
+from shardforge.sql.execute.dml.instead import InsertThroughTriggers
+from shardforge.sql.execute.dml.triggers import BEGUN
+from shardforge.sql.execute.fastpath.fewrows import FewRows, few_rows
+from shardforge.sql.execute.fastpath.firstlock import FirstLock
+from shardforge.sql.execute.fastpath.onerow import OneRow
+from shardforge.sql.execute.fastpath.point import PointRead, point_read
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.locking import Choices, Restart
-from shardforge.sql.execute.onerow import OneRow
 from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators import Change, chunks
-from shardforge.sql.execute.point import PointRead, point_read
 from shardforge.sql.execute.precautions import precautions_for
-from shardforge.sql.execute.triggers import BEGUN
 from shardforge.sql.plan import Plan
 from shardforge.txn.bulk.loaded import Source
 

@@ -16,7 +16,7 @@ from typing import Final
 from shardforge.scheduler import sliced
 from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.catalog.large_objects import PAGE, LargeObject, LargeObjectTables, missing
-from shardforge.sql.execute.rowwriter import RowWriter
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
 PORTION: Final = 128

@@ -34,8 +34,8 @@ from shardforge.sql.execute.rows import (
 )
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.firstlock import FirstLock
-    from shardforge.sql.execute.onerow import OneRow
+    from shardforge.sql.execute.fastpath.firstlock import FirstLock
+    from shardforge.sql.execute.fastpath.onerow import OneRow
 
 Batches: TypeAlias = AsyncGenerator[list[Row], None]
 

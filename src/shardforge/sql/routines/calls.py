@@ -26,8 +26,8 @@ from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, outputs
 from shardforge.sql.catalog.trigger_functions import function_for
+from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.triggers import Event
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import parse

@@ -11,7 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
-from shardforge.sql.execute.triggers import Event
+from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.routines.compilation import Types, read, signature_text
 from shardforge.sql.routines.conversion import as_row
 from shardforge.sql.routines.frame import Compiled, Frame

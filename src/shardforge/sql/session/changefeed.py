@@ -25,7 +25,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.execute.rowwriter import row_codec, stored_positions
+from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.types import oids

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.execute.constraints import shown_key
-from shardforge.sql.execute.rowwriter import row_codec, stored_positions
+from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.session.lock_view import table_finder
 from shardforge.storage.past_damage import Gap, Row
 from shardforge.txn.transaction import Transaction

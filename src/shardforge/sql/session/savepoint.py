@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import in_turns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute.deferral import DeferralMark
+from shardforge.sql.execute.constraints.deferral import DeferralMark
 
 if TYPE_CHECKING:
     from shardforge.sql.session.cursors import Cursor

@@ -10,7 +10,7 @@ from shardforge.sql.execute.expressions.core import Function, Layout, compile_ex
 
 @compiles(tree.RowFact)
 def _row_fact(expression: tree.RowFact, layout: Layout) -> Function:
-    from shardforge.sql.execute.rowwriter import RowWriter, row_facts
+    from shardforge.sql.execute.dml.rowwriter import RowWriter, row_facts
 
     columns = [compile_expression(arg, layout) for arg in expression.args]
     writer, facts = RowWriter(expression.table), row_facts(expression.table)

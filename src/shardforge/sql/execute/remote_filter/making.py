@@ -16,6 +16,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.missing import missing_values
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.expressions.membership import element_type_of
 from shardforge.sql.execute.remote_filter import terms
@@ -29,7 +30,6 @@ from shardforge.sql.execute.remote_filter.terms import (
     RemoteFilter,
     Term,
 )
-from shardforge.sql.execute.rowwriter import stored_positions
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed, variable

@@ -14,20 +14,20 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each, parts
-from shardforge.sql.execute.constraints import shown_key
+from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.constraints.due_checks import DueChecks
+from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
+from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.context import Run
-from shardforge.sql.execute.due_checks import DueChecks
-from shardforge.sql.execute.key_types import KeyTypes, Values
-from shardforge.sql.execute.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.rowwriter import RowWriter, picker
+from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.nodes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.key_actions import Incoming
-    from shardforge.sql.execute.target import Changed
+    from shardforge.sql.execute.constraints.key_actions import Incoming
+    from shardforge.sql.execute.dml.target import Changed
 
 Wanted = Mapping[Values, list[bytes]]
 """The keys of the rows that refer to some values; none where they are too many to keep."""
@@ -55,7 +55,7 @@ class ForeignKeys:
     def incoming(self) -> list[Incoming]:
         """Keys of other tables to this one; compiled late, because tables may refer to each other."""
         if self._incoming is None:
-            from shardforge.sql.execute.key_actions import Incoming  # tables and their keys know each other
+            from shardforge.sql.execute.constraints.key_actions import Incoming  # tables and their keys know each other
 
             self._incoming = [Incoming(self._change, referencing) for referencing in self._change.referencing]
         return self._incoming

@@ -19,10 +19,10 @@ from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
+from shardforge.sql.execute.dml.table_change import TableChanging
+from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE
+from shardforge.sql.execute.dml.update import Update
 from shardforge.sql.execute.locking import Restart
-from shardforge.sql.execute.table_changing import TableChanging
-from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE
-from shardforge.sql.execute.update import Update
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

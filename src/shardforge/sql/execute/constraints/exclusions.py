@@ -26,8 +26,8 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, column_of, equal_places, guard_of
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
-from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
@@ -37,7 +37,7 @@ from shardforge.storedtypes import subtype_of
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.target import Changed
+    from shardforge.sql.execute.dml.target import Changed
 
 Values = Sequence[Any]
 READ_AT_ONCE: Final = 256

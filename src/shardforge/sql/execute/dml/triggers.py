@@ -19,8 +19,8 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.sql.catalog.descriptors import Table, Trigger
+from shardforge.sql.execute.constraints.deferral import Pending
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.deferral import Pending
 from shardforge.sql.types.values import Record
 
 INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"

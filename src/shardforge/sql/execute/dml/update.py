@@ -16,19 +16,19 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.hashtables import distinct, key_set, table_for
 from shardforge.scheduler.yielding import breathe, each, parts
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
+from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
+from shardforge.sql.execute.dml.partitions import target_of
+from shardforge.sql.execute.dml.returning import Returning, result_layout
+from shardforge.sql.execute.dml.table_change import TableChanging, new_row_tests
+from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.firstlock import FirstLock
+from shardforge.sql.execute.fastpath.firstlock import FirstLock
+from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey
 from shardforge.sql.execute.locking import Restart
-from shardforge.sql.execute.modifiers import NO_TESTS, Deleter, Updater, check_untouched
-from shardforge.sql.execute.onerow import DeleteByKey, OneRow, UpdateByKey
-from shardforge.sql.execute.partitions import target_of
-from shardforge.sql.execute.returning import Returning, result_layout
-from shardforge.sql.execute.row_tests import RowTests, tests_of
 from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
 from shardforge.sql.execute.scans import TableScanOperator
-from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
-from shardforge.sql.execute.target import Changed
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

@@ -12,14 +12,14 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.insert import NO_ARBITER
 from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.execute.constraints.exclusions import Exclusion
+from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.exclusions import Exclusion
+from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
+from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, tables_of
+from shardforge.sql.execute.dml.rowwriter import IndexWriter
+from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.modifiers import Inserter, Tests, Updater
-from shardforge.sql.execute.partitions import Partition, PartitionedTarget, tables_of
-from shardforge.sql.execute.row_tests import RowTests, RowValues, tests_of
-from shardforge.sql.execute.rowwriter import IndexWriter
-from shardforge.sql.execute.target import Changed, Target
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

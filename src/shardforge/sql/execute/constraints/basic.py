@@ -13,8 +13,8 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.rowwriter import RowWriter
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.sql.types.registry import output_function
 

@@ -13,9 +13,9 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators import GivenRows, Operator
 from shardforge.sql.execute.rows import evaluated, may_wait, row_function
-from shardforge.sql.execute.rowwriter import picker
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

@@ -18,19 +18,19 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set, table_for
 from shardforge.scheduler.yielding import each
-from shardforge.sql.execute.constraints import shown_key
+from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.constraints.deferral import Pending
+from shardforge.sql.execute.constraints.foreign_keys import redefined
+from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
+from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
+from shardforge.sql.execute.constraints.referring_rows import ReferringRows
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.deferral import Pending
+from shardforge.sql.execute.dml.modifiers import Deleter, Updater
+from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, target_of
+from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
+from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.foreign_keys import redefined
-from shardforge.sql.execute.key_types import KeyTypes, Values
-from shardforge.sql.execute.modifiers import Deleter, Updater
-from shardforge.sql.execute.partitions import Partition, PartitionedTarget, target_of
-from shardforge.sql.execute.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.referring_rows import ReferringRows
 from shardforge.sql.execute.rows import evaluated_once
-from shardforge.sql.execute.rowwriter import picker, stored_positions
-from shardforge.sql.execute.target import Changed
 from shardforge.sql.plan.nodes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each
+from shardforge.sql.execute.constraints.deferral import Deferrable, Pending
 from shardforge.sql.execute.context import Run
-from shardforge.sql.execute.deferral import Deferrable, Pending
 
 Check = Callable[[Mapping[Any, Any], Run], Awaitable[None]]
 

@@ -10,22 +10,22 @@ from shardforge.errors import DatabaseError
 from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
-from shardforge.sql.execute.conflict import Conflict
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
+from shardforge.sql.execute.dml.conflict import Conflict
+from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
+from shardforge.sql.execute.dml.partitions import tables_of, target_of
+from shardforge.sql.execute.dml.returning import Returning, result_layout
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.dml.table_change import TableChanging, new_row_tests
+from shardforge.sql.execute.dml.target import Target
+from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.firstlock import FirstLock
-from shardforge.sql.execute.modifiers import NO_TESTS, Inserter, rows_before
-from shardforge.sql.execute.onerow import InsertOne, OneRow
+from shardforge.sql.execute.fastpath.firstlock import FirstLock
+from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow
+from shardforge.sql.execute.fastpath.point import Parameters
 from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
-from shardforge.sql.execute.partitions import tables_of, target_of
-from shardforge.sql.execute.point import Parameters
-from shardforge.sql.execute.returning import Returning, result_layout
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
-from shardforge.sql.execute.rowwriter import picker
-from shardforge.sql.execute.table_changing import TableChanging, new_row_tests
-from shardforge.sql.execute.target import Target
-from shardforge.sql.execute.triggers import INSERT
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

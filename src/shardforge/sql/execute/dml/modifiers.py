@@ -16,11 +16,11 @@ from typing import NamedTuple
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
+from shardforge.sql.execute.constraints.row_security import RowTests
 from shardforge.sql.execute.context import Row, Run, portions
-from shardforge.sql.execute.partitions import PartitionedTarget
-from shardforge.sql.execute.row_tests import RowTests
-from shardforge.sql.execute.target import Changed, Target
-from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, Columns
+from shardforge.sql.execute.dml.partitions import PartitionedTarget
+from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Columns
 
 
 class Tests(NamedTuple):

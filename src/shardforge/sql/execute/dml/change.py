@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from shardforge.sql.execute.insert import Insert
-from shardforge.sql.execute.instead import through_triggers
+from shardforge.sql.execute.dml.insert import Insert
+from shardforge.sql.execute.dml.instead import through_triggers
+from shardforge.sql.execute.dml.table_change import TableChanging
+from shardforge.sql.execute.dml.update import Delete, Update
 from shardforge.sql.execute.operators import Change
-from shardforge.sql.execute.table_changing import TableChanging
-from shardforge.sql.execute.update import Delete, Update
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ from shardforge.scheduler.hashtables import distinct, key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.key_types import KeyTypes, Values
-from shardforge.sql.execute.rowwriter import RowWriter, picker, with_text_keys
+from shardforge.sql.execute.dml.rowwriter import RowWriter, picker, with_text_keys
 from shardforge.sql.execute.scans import successive_spans
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 

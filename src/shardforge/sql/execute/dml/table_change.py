@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.constraints.row_security import tests_of
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.modifiers import Modifier, Tests
+from shardforge.sql.execute.dml.modifiers import Modifier, Tests
+from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.operators import Change
-from shardforge.sql.execute.row_tests import tests_of
-from shardforge.sql.execute.target import Target
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from shardforge.sql.bind.tables import XMAX
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.dml.partitions import PartitionedTarget
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.operators import GivenRows, Operator, chunks
-from shardforge.sql.execute.partitions import PartitionedTarget
 from shardforge.sql.execute.rows import evaluated, may_wait, project_function, row_function
-from shardforge.sql.execute.rowwriter import picker
-from shardforge.sql.execute.target import Target
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

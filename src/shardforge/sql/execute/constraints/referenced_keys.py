@@ -8,7 +8,7 @@ from typing import Any
 from shardforge.errors import unsupported
 from shardforge.sql.catalog.collations import is_loose
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.sql.execute.rowwriter import with_text_keys
+from shardforge.sql.execute.dml.rowwriter import with_text_keys
 from shardforge.sql.plan.nodes import Referenced
 
 

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.constraints import shown_row
+from shardforge.sql.execute.constraints.basic import shown_row
+from shardforge.sql.execute.constraints.row_security import tests_of
 from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.dml.returning import Returning, result_layout
+from shardforge.sql.execute.dml.rowwriter import stored_positions
+from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.operators import Change
-from shardforge.sql.execute.returning import Returning, result_layout
-from shardforge.sql.execute.row_tests import tests_of
 from shardforge.sql.execute.rows import evaluated_once
-from shardforge.sql.execute.rowwriter import stored_positions
-from shardforge.sql.execute.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

@@ -17,16 +17,16 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
-from shardforge.sql.execute.constraints import unique_violation
+from shardforge.sql.execute.constraints.basic import unique_violation
+from shardforge.sql.execute.constraints.due_checks import DueChecks
+from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.due_checks import DueChecks
-from shardforge.sql.execute.exclusions import Exclusion
-from shardforge.sql.execute.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.target import Changed
+    from shardforge.sql.execute.dml.target import Changed
 
 
 class Timing(NamedTuple):

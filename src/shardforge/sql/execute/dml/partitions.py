@@ -20,12 +20,12 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
-from shardforge.sql.execute.constraints import PartitionRules
+from shardforge.sql.execute.constraints.basic import PartitionRules
 from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.rowwriter import picker
-from shardforge.sql.execute.target import Changed, Target
-from shardforge.sql.execute.triggers import has_before
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.sql.types.registry import output_function
 

@@ -15,17 +15,17 @@ from shardforge.scheduler.hashtables import distinct, key_set, table_for
 from shardforge.scheduler.yielding import WIDE_ROW, breathe, each
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Index, Trigger
-from shardforge.sql.execute.constraints import RowRules, unique_violation
+from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
+from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
+from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
-from shardforge.sql.execute.deferrable_keys import DeferrableKeys
-from shardforge.sql.execute.foreign_keys import ForeignKeys
-from shardforge.sql.execute.rowwriter import Entry, IndexWriter, RowWriter
-from shardforge.sql.execute.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
+from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter
+from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.plan.nodes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.key_actions import Incoming
+    from shardforge.sql.execute.constraints.key_actions import Incoming
 
 ORDERED_ROWS_MAX: Final = 32
 """Up to so many rows, foreign and deferrable keys are checked row by row, so that the first faulty row is reported."""

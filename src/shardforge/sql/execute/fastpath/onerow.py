@@ -20,13 +20,13 @@ from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader, RowReader
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.expressions import Function
-from shardforge.sql.execute.point import Parameters
+from shardforge.sql.execute.fastpath.point import Parameters
 from shardforge.sql.execute.usage import Counts
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:
+    from shardforge.sql.execute.dml.target import Target
     from shardforge.sql.execute.scans import TableScanOperator
-    from shardforge.sql.execute.target import Target
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 

@@ -9,10 +9,10 @@ from collections.abc import Collection
 from typing import Protocol
 
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
-from shardforge.sql.execute.constraints import unique_violation
+from shardforge.sql.execute.constraints.basic import unique_violation
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.target import Changed, Target
-from shardforge.sql.execute.triggers import INSERT
+from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.txn.bulk.loaded import Source
 
 

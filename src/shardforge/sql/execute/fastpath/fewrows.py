@@ -19,8 +19,8 @@ from shardforge.sql.execute.accumulators import Accumulator, accumulator, keeps_
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.expressions.core import compile_optional, layout_of
+from shardforge.sql.execute.fastpath.point import Newest, Parameters
 from shardforge.sql.execute.joins import Pairing, kept_of, matching
-from shardforge.sql.execute.point import Newest, Parameters
 from shardforge.sql.execute.rows import RowsFunction, may_wait, row_function
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import sorter

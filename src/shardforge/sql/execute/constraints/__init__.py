@@ -1,0 +1,1 @@
+"""The checks of constraints and policies, and the actions of foreign keys."""

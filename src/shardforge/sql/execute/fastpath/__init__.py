@@ -1,0 +1,1 @@
+"""Statements about one row or a few, which run without operators."""
