@@ -10,8 +10,8 @@ from functools import partial
 import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.sql.columns import copy as copies
-from shardforge.sql.columns.overlays import NotCopiedError
+from shardforge.sql.columnar import copy as copies
+from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.txn import feed
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of

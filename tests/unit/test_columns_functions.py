@@ -16,12 +16,12 @@ from shardforge.errors import DatabaseError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
-from shardforge.sql.columns import functions
-from shardforge.sql.columns.answers import rows_of
-from shardforge.sql.columns.copy import _connect
-from shardforge.sql.columns.scalars import Scalars
-from shardforge.sql.columns.translate import _answer
-from shardforge.sql.columns.values import UnfitError, Value, literal
+from shardforge.sql.columnar import functions
+from shardforge.sql.columnar.answers import rows_of
+from shardforge.sql.columnar.copy import _connect
+from shardforge.sql.columnar.scalars import Scalars
+from shardforge.sql.columnar.translate import _answer
+from shardforge.sql.columnar.values import UnfitError, Value, literal
 from shardforge.sql.execute.context import ExecContext, Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids

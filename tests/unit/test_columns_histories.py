@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.columns import copy as copies
+from shardforge.sql.columnar import copy as copies
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 

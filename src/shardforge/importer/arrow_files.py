@@ -13,9 +13,9 @@ import pyarrow.compute as pc
 from shardforge.errors import QueryError
 from shardforge.importer.choices import FileError, shown
 from shardforge.importer.columns import Column, Target, column_names
-from shardforge.sql.columns.arrow import SQL_TYPE, data_type
-from shardforge.sql.columns.arrow_texts import TextsOf, sql_type_of, texts_of
-from shardforge.sql.columns.files import FileReader
+from shardforge.sql.columnar.arrow import SQL_TYPE, data_type
+from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of, texts_of
+from shardforge.sql.columnar.files import FileReader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import all_types, format_type, type_named
 from shardforge.storedtypes import element_of

@@ -10,11 +10,11 @@ import pyarrow as pa
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.catalog.descriptors import Column, Table
-from shardforge.sql.columns.arrow import schema_of, writer
-from shardforge.sql.columns.arrow_texts import TextsOf, texts_of
-from shardforge.sql.columns.files import WRITERS, FileReader, as_csv
-from shardforge.sql.columns.queries import ArrowAnswers
-from shardforge.sql.columns.scales import scales_of
+from shardforge.sql.columnar.arrow import schema_of, writer
+from shardforge.sql.columnar.arrow_texts import TextsOf, texts_of
+from shardforge.sql.columnar.files import WRITERS, FileReader, as_csv
+from shardforge.sql.columnar.queries import ArrowAnswers
+from shardforge.sql.columnar.scales import scales_of
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row

@@ -13,7 +13,7 @@ from shardforge.config import Config
 from shardforge.ports import Clock
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columns.queries import ColumnarQueries
+from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies

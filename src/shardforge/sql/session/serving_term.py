@@ -20,8 +20,8 @@ from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columns.copy import ColumnarCopy
-from shardforge.sql.columns.queries import ColumnarQueries
+from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, PlanCache

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.missing import missing_values
-from shardforge.sql.columns.layout import name_in_copy, number_of, type_in_copy
-from shardforge.sql.columns.overlays import NotCopiedError, RecentChanges
+from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
+from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges
 from shardforge.sql.types import oids
 from shardforge.txn.feed import NetChanges
 

@@ -14,11 +14,11 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import breathe, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.columns import functions
-from shardforge.sql.columns.averages import average
-from shardforge.sql.columns.constant_arguments import MATCHES, translated
-from shardforge.sql.columns.layout import numeric_in_copy, scale_of
-from shardforge.sql.columns.values import TEXTS, Ratio, UnfitError, Value, literal
+from shardforge.sql.columnar import functions
+from shardforge.sql.columnar.averages import average
+from shardforge.sql.columnar.constant_arguments import MATCHES, translated
+from shardforge.sql.columnar.layout import numeric_in_copy, scale_of
+from shardforge.sql.columnar.values import TEXTS, Ratio, UnfitError, Value, literal
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids

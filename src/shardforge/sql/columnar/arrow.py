@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.columns.layout import NUMERIC_DIGITS_MAX, scale_of
+from shardforge.sql.columnar.layout import NUMERIC_DIGITS_MAX, scale_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import format_type, output_function

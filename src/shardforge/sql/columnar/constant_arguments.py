@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.columns import functions
-from shardforge.sql.columns.date_texts import written
-from shardforge.sql.columns.values import Value, quoted
+from shardforge.sql.columnar import functions
+from shardforge.sql.columnar.date_texts import written
+from shardforge.sql.columnar.values import Value, quoted
 from shardforge.sql.functions.regex.translate import for_re2
 from shardforge.sql.types.values import Interval
 

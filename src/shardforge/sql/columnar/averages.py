@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
-from shardforge.sql.columns.values import Ratio, UnfitError, Value
+from shardforge.sql.columnar.values import Ratio, UnfitError, Value
 
 _AVERAGE_SCALE: Final = 20
 _AVERAGE_DIGITS: Final = 16

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     import duckdb
     import pyarrow as pa
 
-    from shardforge.sql.columns.table_copy import TableCopy
+    from shardforge.sql.columnar.table_copy import TableCopy
 
 ROWS_MAX: Final = 5_000
 """Each row that a transaction sees otherwise is looked up; of more, the row engine reads the table."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.sql.columns.values import quoted
+from shardforge.sql.columnar.values import quoted
 from shardforge.sql.functions.datetime.template import DAYS, MONTHS, NodeKind, TemplateNode, parse_template
 
 _OF_DATES: Final = {

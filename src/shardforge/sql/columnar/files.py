@@ -11,7 +11,7 @@ import pyarrow.csv as csv
 import pyarrow.parquet as pq
 
 from shardforge.errors import QueryError
-from shardforge.sql.columns.arrow_texts import TextsOf
+from shardforge.sql.columnar.arrow_texts import TextsOf
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
 """A row group of a Parquet file is written when it has so many bytes in memory."""

@@ -8,8 +8,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from shardforge.sql.columns.translate import Answer, Part
-from shardforge.sql.columns.values import Kind
+from shardforge.sql.columnar.translate import Answer, Part
+from shardforge.sql.columnar.values import Kind
 from shardforge.sql.functions.numbers.numeric import numeric_div
 from shardforge.sql.functions.numbers.numeric_math import variance_of
 from shardforge.sql.types import oids

@@ -26,10 +26,10 @@ from shardforge.ports import Blocking, Clock
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columns import aggregates, averages, constant_arguments, functions
-from shardforge.sql.columns.layout import number_of
-from shardforge.sql.columns.overlays import NotCopiedError, Overlay, RecentChanges, logged, overlay_of
-from shardforge.sql.columns.table_copy import TableCopy
+from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
+from shardforge.sql.columnar.layout import number_of
+from shardforge.sql.columnar.overlays import NotCopiedError, Overlay, RecentChanges, logged, overlay_of
+from shardforge.sql.columnar.table_copy import TableCopy
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.types import oids
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction

@@ -11,8 +11,8 @@ from typing import Any
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.columns import functions
-from shardforge.sql.columns.layout import scale_of
+from shardforge.sql.columnar import functions
+from shardforge.sql.columnar.layout import scale_of
 from shardforge.sql.types import oids
 
 _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.columns.answers import Row, Writer, columns_of, rows_of
-from shardforge.sql.columns.copy import ColumnarCopy
-from shardforge.sql.columns.overlays import NotCopiedError, logged
-from shardforge.sql.columns.translate import Answer, translate
-from shardforge.sql.columns.values import UnfitError
+from shardforge.sql.columnar.answers import Row, Writer, columns_of, rows_of
+from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.overlays import NotCopiedError, logged
+from shardforge.sql.columnar.translate import Answer, translate
+from shardforge.sql.columnar.values import UnfitError
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.telemetry import Telemetry
 

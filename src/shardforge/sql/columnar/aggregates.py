@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Final
 
 from shardforge.sql.bind import tree
-from shardforge.sql.columns.functions import INTEGERS
-from shardforge.sql.columns.scalars import Scalars
-from shardforge.sql.columns.values import Kind, Ratio, UnfitError, Value
+from shardforge.sql.columnar.functions import INTEGERS
+from shardforge.sql.columnar.scalars import Scalars
+from shardforge.sql.columnar.values import Kind, Ratio, UnfitError, Value
 from shardforge.sql.types import oids
 from shardforge.storedtypes import element_of
 

@@ -9,11 +9,11 @@ from typing import NamedTuple
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, OutputColumn, Relation
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.columns import functions
-from shardforge.sql.columns.aggregates import aggregate, sort_key
-from shardforge.sql.columns.layout import name_in_copy, number_of, scale_of, type_in_copy
-from shardforge.sql.columns.scalars import Scalars, in_one_type
-from shardforge.sql.columns.values import Kind, Ratio, UnfitError, Value
+from shardforge.sql.columnar import functions
+from shardforge.sql.columnar.aggregates import aggregate, sort_key
+from shardforge.sql.columnar.layout import name_in_copy, number_of, scale_of, type_in_copy
+from shardforge.sql.columnar.scalars import Scalars, in_one_type
+from shardforge.sql.columnar.values import Kind, Ratio, UnfitError, Value
 from shardforge.sql.execute.context import Run
 from shardforge.sql.types import oids
 
