@@ -12,9 +12,9 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.ddl import rewrite
-from shardforge.sql.ddl.backfill import row_writer
-from shardforge.sql.ddl.bulk import BulkWriter
+from shardforge.sql.ddl.backfill import rewrite
+from shardforge.sql.ddl.backfill.by_rows import row_writer
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.ddl_context import begin_ddl
 from shardforge.sql.session.session import Session

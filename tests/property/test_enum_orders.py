@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError
 from shardforge.keys import key_encoder
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
-from shardforge.sql.ddl.enum_types import place_of
+from shardforge.sql.ddl.usertypes.enum_types import place_of
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storedtypes import ENUM_OIDS

@@ -11,7 +11,8 @@ from shardforge.shard.remote.replica import RemoteReplica
 from shardforge.sim import workloads
 from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import jobs
-from shardforge.sql.ddl import alter_table, files
+from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.ddl.tables import alter_table
 from tests.sim.test_rewrites import REWRITES
 from tests.written_files import written_files
 
@@ -27,8 +28,8 @@ CHANGES = (
 @pytest.fixture(autouse=True)
 def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Every table is copied by files, in small runs; how many files each run was."""
-    monkeypatch.setattr(files, "ROWS_MIN", 0)
-    monkeypatch.setattr(files, "ROWS_A_WORKER", 8)
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 0)
+    monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 8)
     monkeypatch.setattr(jobs, "BLOCK_ROWS", 7)
     monkeypatch.setattr(jobs, "RUN_BYTES", 500)
     monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)

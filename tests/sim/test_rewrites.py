@@ -8,7 +8,8 @@ import pytest
 
 from shardforge.sim import workloads
 from shardforge.sim.run import Report, simulate
-from shardforge.sql.ddl import alter_table, catchup, rewrite
+from shardforge.sql.ddl.backfill import catchup, rewrite
+from shardforge.sql.ddl.tables import alter_table
 
 MINUTES = 0.25
 REWRITES = (

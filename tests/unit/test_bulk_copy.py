@@ -13,8 +13,8 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.sql.bulk import jobs, lines
-from shardforge.sql.ddl import files
-from shardforge.sql.ddl.bulk import BulkWriter
+from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.session import copy_bulk
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
@@ -27,7 +27,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(jobs, "RUN_BYTES", 20_000)
     monkeypatch.setattr(jobs, "BLOCK_ROWS", 200)
-    monkeypatch.setattr(files, "ROWS_MIN", 100)
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
     done: list[str] = []
     for job in (jobs.Load, jobs.Copying):
         write = job.write
@@ -214,7 +214,7 @@ async def filled(session: Session) -> None:
 async def test_stored_rows_are_copied_by_files(
     small: list[str], monkeypatch: pytest.MonkeyPatch, change: str, workers: int
 ) -> None:
-    monkeypatch.setattr(files, "ROWS_A_WORKER", 10_000 if workers == 1 else 400)
+    monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 10_000 if workers == 1 else 400)
     async with made() as (_, session):
         await filled(session)
         before = await run(session, "SELECT a::int, b, c FROM t ORDER BY a")
@@ -239,7 +239,7 @@ async def test_stored_rows_are_copied_by_files(
 async def test_what_rows_break_is_told_as_by_rows(
     monkeypatch: pytest.MonkeyPatch, change: str, message: str, rows_a_worker: int
 ) -> None:
-    monkeypatch.setattr(files, "ROWS_A_WORKER", rows_a_worker)
+    monkeypatch.setattr(by_workers, "ROWS_A_WORKER", rows_a_worker)
     async with made() as (_, session):
         await filled(session)
         await run(session, "UPDATE t SET b = 'text 9', c = NULL WHERE a = 990")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.ddl import catchup
+from shardforge.sql.ddl.backfill import catchup
 from shardforge.sql.session.session import Session
 from shardforge.txn import feed as feeds
 from tests.asynchronous import given_by

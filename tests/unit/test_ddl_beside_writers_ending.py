@@ -11,8 +11,8 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.catalog import store
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl import rewrite
-from shardforge.sql.ddl.bulk import BulkWriter
+from shardforge.sql.ddl.backfill import rewrite
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by

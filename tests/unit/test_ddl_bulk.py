@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog import store
-from shardforge.sql.ddl.bulk import BATCH
+from shardforge.sql.ddl.backfill.writer import BATCH
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
 

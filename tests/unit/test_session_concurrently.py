@@ -13,9 +13,10 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.pending import PendingCommit
 from shardforge.sql.bulk import jobs
-from shardforge.sql.ddl import concurrently, files
-from shardforge.sql.ddl.backfill import row_writer
+from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.ddl_context import begin_ddl
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
@@ -57,7 +58,7 @@ async def agree(session: Session, values: int = VALUES) -> None:
 @pytest.fixture
 def by_files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Entries come as files, in runs of few rows; how many files each run was."""
-    monkeypatch.setattr(files, "ROWS_MIN", 1)
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 1)
     monkeypatch.setattr(jobs, "BLOCK_ROWS", 50)
     monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
     return written_files(monkeypatch, jobs.Copying)
@@ -99,7 +100,12 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
     table = await described(session, "items")
     decode = row_writer(Ddl(begin_ddl(session)), table).decode
     await session.rollback()
-    fill_run, copies, validate, wait_for = files._fill_run, files._copies, CommitProcess._validate, files.wait_for
+    fill_run, copies, validate, wait_for = (
+        by_workers._fill_run,
+        by_workers._copies,
+        CommitProcess._validate,
+        by_workers.wait_for,
+    )
     under_way, copying = asyncio.Event(), asyncio.Event()
     updates: list[asyncio.Task[object]] = []
 
@@ -131,9 +137,9 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
         copying.set()
         await wait_for(commit)
 
-    monkeypatch.setattr(files, "_fill_run", filled)
-    monkeypatch.setattr(files, "_copies", copied)
-    monkeypatch.setattr(files, "wait_for", waited)
+    monkeypatch.setattr(by_workers, "_fill_run", filled)
+    monkeypatch.setattr(by_workers, "_copies", copied)
+    monkeypatch.setattr(by_workers, "wait_for", waited)
     await run(session, CREATE)
     await asyncio.gather(*updates)
     assert len(by_files) > 1
@@ -146,7 +152,7 @@ async def test_a_unique_index_made_of_files_has_each_key_once_or_is_not_valid(
     node: Node, session: Session, *, by_files: list[int], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Writers give rows the codes of others, and now and then nobody has taken that back when the index is ready."""
-    monkeypatch.setattr(files, "ROWS_A_WORKER", 200)
+    monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 200)
     choice, over = random.Random(seed), asyncio.Event()
 
     async def write() -> None:

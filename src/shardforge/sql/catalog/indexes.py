@@ -50,7 +50,8 @@ class Index(msgspec.Struct, frozen=True):
     predicate: str | None = None
     state: str = "public"
     """'public'; or, while it is built or dropped beside writers and not read, 'write_only' or 'delete_only' (see
-    `ddl.concurrently`). Only in memory 'newer': public, but not read, as its entries are newer than the snapshot."""
+    `ddl.indexes.concurrently`). Only in memory 'newer': public, but not read, as its entries are newer than the
+    snapshot."""
     constraint: bool = False
     """Made by PRIMARY KEY or UNIQUE rather than CREATE INDEX."""
     constraint_oid: int = 0

@@ -11,8 +11,8 @@ concurrently      an index built while clients write
 
 from shardforge.sql.ddl.context import DdlContext
 from shardforge.sql.ddl.dispatch import create_table_for_query, execute_ddl
-from shardforge.sql.ddl.large_objects import remove_large_object_comment
-from shardforge.sql.ddl.truncate import empty_at_commit
+from shardforge.sql.ddl.privileges.large_objects import remove_large_object_comment
+from shardforge.sql.ddl.tables.truncate import empty_at_commit
 
 INTERRUPTIBLE = True  # the alarm may stop it: it has locked what it shares
 

@@ -14,16 +14,11 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fields_of
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, IndexRelation
-from shardforge.sql.ddl import table_builder as build
-from shardforge.sql.ddl.attribute_changes import values_follow
-from shardforge.sql.ddl.composite_types import rename_attribute
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.create_index import rename_index
 from shardforge.sql.ddl.databases import rename_database
-from shardforge.sql.ddl.domains import rename_domain_constraint
 from shardforge.sql.ddl.extensions import move_extension
-from shardforge.sql.ddl.inherited_changes import renamed_along
-from shardforge.sql.ddl.large_objects import own_large_object
+from shardforge.sql.ddl.indexes.create_index import rename_index
+from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import move_object, own_object, rename_object
 from shardforge.sql.ddl.names import (
@@ -40,17 +35,22 @@ from shardforge.sql.ddl.names import (
     strings,
     system_catalog,
 )
-from shardforge.sql.ddl.operators import own_operator
-from shardforge.sql.ddl.policies import rename_policy
-from shardforge.sql.ddl.roles import rename_role
-from shardforge.sql.ddl.routines import move_routine, own_routine, rename_routine
-from shardforge.sql.ddl.rules import rename_rule
+from shardforge.sql.ddl.privileges.large_objects import own_large_object
+from shardforge.sql.ddl.privileges.policies import rename_policy
+from shardforge.sql.ddl.privileges.roles import rename_role
+from shardforge.sql.ddl.routines.functions import move_routine, own_routine, rename_routine
+from shardforge.sql.ddl.routines.operators import own_operator
+from shardforge.sql.ddl.routines.triggers import rename_trigger
 from shardforge.sql.ddl.schema_ddl import rename_schema
-from shardforge.sql.ddl.statistics import retext_statistics
-from shardforge.sql.ddl.table_texts import retexted
-from shardforge.sql.ddl.triggers import rename_trigger
-from shardforge.sql.ddl.user_types import move_type, own_type, rename_type
-from shardforge.sql.ddl.view_query import DependentViews, stored_text
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.inherited_changes import renamed_along
+from shardforge.sql.ddl.tables.table_texts import retexted
+from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
+from shardforge.sql.ddl.usertypes.common import move_type, own_type, rename_type
+from shardforge.sql.ddl.usertypes.composite_types import rename_attribute
+from shardforge.sql.ddl.usertypes.domains import rename_domain_constraint
+from shardforge.sql.ddl.views.query import DependentViews, stored_text
+from shardforge.sql.ddl.views.rules import rename_rule
 from shardforge.sql.parse.statements import parse_query
 
 Stored = Table | View | Sequence

@@ -14,9 +14,7 @@ from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.domains import comment_on_domain_constraint
 from shardforge.sql.ddl.extensions import comment_on_extension
-from shardforge.sql.ddl.large_objects import comment_on_large_object
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import comment_on_object
 from shardforge.sql.ddl.names import (
@@ -30,11 +28,13 @@ from shardforge.sql.ddl.names import (
     sql_words,
     strings,
 )
-from shardforge.sql.ddl.policies import comment_on_policy
-from shardforge.sql.ddl.routines import comment_on_routine
-from shardforge.sql.ddl.rules import comment_on_rule
-from shardforge.sql.ddl.triggers import comment_on_trigger
-from shardforge.sql.ddl.user_types import comment_on_type
+from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object
+from shardforge.sql.ddl.privileges.policies import comment_on_policy
+from shardforge.sql.ddl.routines.functions import comment_on_routine
+from shardforge.sql.ddl.routines.triggers import comment_on_trigger
+from shardforge.sql.ddl.usertypes.common import comment_on_type
+from shardforge.sql.ddl.usertypes.domains import comment_on_domain_constraint
+from shardforge.sql.ddl.views.rules import comment_on_rule
 
 K = TypeVar("K")
 _LOCK: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE

@@ -43,8 +43,8 @@ from shardforge.sql.catalog.snapshot import (
 from shardforge.sql.catalog.store import CatalogStore, names_of
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
-from shardforge.sql.ddl import authority
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
+from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.types.base import TypeSettings
 from shardforge.storedtypes import ROW_OIDS
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
@@ -356,8 +356,8 @@ class Ddl:
         """The change with the rights that the object gets. Raises: 42501."""
         old, new = self.current(change), change.descriptor
         if self.ctx.access is not None and not self._permitted:
-            authority.check(self.ctx.access, old, new)
-        return change if new is None else change._replace(descriptor=authority.with_rights(self.catalog, old, new))
+            ownership.check(self.ctx.access, old, new)
+        return change if new is None else change._replace(descriptor=ownership.with_rights(self.catalog, old, new))
 
     async def apply(self, changes: Iterable[Change]) -> None:
         """Write the changes into the transaction and let the session see them.

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.store import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.bulk import BulkWriter
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 
 

@@ -13,46 +13,41 @@ from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
-from shardforge.sql.ddl import create_table as create_table_module
-from shardforge.sql.ddl import statement_rights
 from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
-from shardforge.sql.ddl.alter_table import alter_table
-from shardforge.sql.ddl.casts import create_cast
-from shardforge.sql.ddl.collations import refresh_version
 from shardforge.sql.ddl.comment import comment
-from shardforge.sql.ddl.composite_types import create_composite
 from shardforge.sql.ddl.context import Ddl, DdlContext, Node, OutdatedError
-from shardforge.sql.ddl.create_index import create_index
-from shardforge.sql.ddl.create_table import create_table
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database
-from shardforge.sql.ddl.domains import alter_domain, create_domain
-from shardforge.sql.ddl.drop import drop
-from shardforge.sql.ddl.enum_types import alter_enum, create_enum
+from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions import alter_extension, create_extension
-from shardforge.sql.ddl.grants import grant
+from shardforge.sql.ddl.indexes.create_index import create_index
+from shardforge.sql.ddl.indexes.reindex import reindex
+from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target
 from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
-from shardforge.sql.ddl.operators import define
-from shardforge.sql.ddl.owned import alter_default_privileges, drop_owned, reassign_owned
-from shardforge.sql.ddl.policies import alter_policy, create_policy
-from shardforge.sql.ddl.range_types import create_range
-from shardforge.sql.ddl.reindex import reindex
-from shardforge.sql.ddl.roles import (
-    alter_role,
-    create_role,
-    drop_role,
-    grant_role,
-)
-from shardforge.sql.ddl.routines import alter_routine, create_routine
-from shardforge.sql.ddl.rules import create_rule
+from shardforge.sql.ddl.privileges import statement_rights
+from shardforge.sql.ddl.privileges.grants import grant
+from shardforge.sql.ddl.privileges.owned import alter_default_privileges, drop_owned, reassign_owned
+from shardforge.sql.ddl.privileges.policies import alter_policy, create_policy
+from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role, grant_role
+from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
+from shardforge.sql.ddl.routines.operators import define
+from shardforge.sql.ddl.routines.triggers import create_trigger
 from shardforge.sql.ddl.schema_ddl import create_schema
 from shardforge.sql.ddl.sequence_ddl import alter_sequence, create_sequence
 from shardforge.sql.ddl.session_defaults import alter_database_settings, alter_role_settings
-from shardforge.sql.ddl.statistics import create_statistics, set_target
-from shardforge.sql.ddl.text_search import alter_configuration, alter_dictionary
-from shardforge.sql.ddl.triggers import create_trigger
-from shardforge.sql.ddl.truncate import truncate
-from shardforge.sql.ddl.view_ddl import create_view
+from shardforge.sql.ddl.tables import create_table as create_table_module
+from shardforge.sql.ddl.tables.alter_table import alter_table
+from shardforge.sql.ddl.tables.create_table import create_table
+from shardforge.sql.ddl.tables.truncate import truncate
+from shardforge.sql.ddl.usertypes.casts import create_cast
+from shardforge.sql.ddl.usertypes.collations import refresh_version
+from shardforge.sql.ddl.usertypes.composite_types import create_composite
+from shardforge.sql.ddl.usertypes.domains import alter_domain, create_domain
+from shardforge.sql.ddl.usertypes.enum_types import alter_enum, create_enum
+from shardforge.sql.ddl.usertypes.range_types import create_range
+from shardforge.sql.ddl.usertypes.text_search import alter_configuration, alter_dictionary
+from shardforge.sql.ddl.views.rules import create_rule
+from shardforge.sql.ddl.views.statements import create_view
 
 Run = Callable[[Ddl, Node], Awaitable[str]]
 ATTEMPTS_MAX: Final = 1000

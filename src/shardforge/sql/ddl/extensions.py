@@ -16,9 +16,9 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.domains import create_domain
-from shardforge.sql.ddl.view_ddl import create_view
-from shardforge.sql.ddl.view_query import DependentViews
+from shardforge.sql.ddl.usertypes.domains import create_domain
+from shardforge.sql.ddl.views.query import DependentViews
+from shardforge.sql.ddl.views.statements import create_view
 from shardforge.sql.parse import parse
 
 BUILT_IN: Final = "plpgsql"

@@ -16,14 +16,14 @@ from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.alter_options import check_clusterable, cluster_on
-from shardforge.sql.ddl.backfill import count_rows
+from shardforge.sql.ddl.backfill.by_rows import count_rows
+from shardforge.sql.ddl.backfill.by_workers import estimated_rows
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.files import estimated_rows
-from shardforge.sql.ddl.in_use import refuse_in_use
 from shardforge.sql.ddl.names import find, find_table, is_on, strings
-from shardforge.sql.ddl.statement_rights import maintainable
-from shardforge.sql.ddl.table_builder import column_named
+from shardforge.sql.ddl.privileges.statement_rights import maintainable
+from shardforge.sql.ddl.tables.alter_options import check_clusterable, cluster_on
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.table_builder import column_named
 
 COUNTED_MAX: Final = 20_000
 """Rows that are counted in a moment."""

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
-from shardforge.sql.ddl.view_query import DependentViews
+from shardforge.sql.ddl.views.query import DependentViews
 
 RunElement = Callable[[Ddl, Node], Awaitable[str]]
 _ORDER: Final = ("CreateSeqStmt", "CreateStmt", "ViewStmt", "IndexStmt", "CreateTrigStmt", "GrantStmt")

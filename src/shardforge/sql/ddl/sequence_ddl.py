@@ -15,7 +15,6 @@ from shardforge.ids import TableId
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence, Table
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.create_table import free_or_skip
 from shardforge.sql.ddl.names import (
     checked_name,
     creation_schema,
@@ -33,7 +32,8 @@ from shardforge.sql.ddl.sequence_options import (
     integer_of,
     options_by_name,
 )
-from shardforge.sql.ddl.table_builder import column_named
+from shardforge.sql.ddl.tables.create_table import free_or_skip
+from shardforge.sql.ddl.tables.table_builder import column_named
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 _NOT_OURS = frozenset({"owned_by", "restart", "sequence_name"})

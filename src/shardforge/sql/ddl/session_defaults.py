@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
-from shardforge.sql.ddl.roles import changeable
+from shardforge.sql.ddl.privileges.roles import changeable
 from shardforge.sql.ddl.set_clauses import stored_setting
 
 SUPERUSERS: Final = frozenset({"session_replication_role"})

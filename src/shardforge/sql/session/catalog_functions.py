@@ -35,7 +35,7 @@ from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import extension_name
-from shardforge.sql.ddl.routine_bodies import statements_of
+from shardforge.sql.ddl.routines.bodies import statements_of
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.comments import comment_on
 from shardforge.sql.session.object_descriptions import describe_object

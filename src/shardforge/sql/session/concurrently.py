@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING, TypeVar
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.ddl import concurrently, execute_ddl, reindex, statement_rights
-from shardforge.sql.ddl.alter_locks import detaches_concurrently
-from shardforge.sql.ddl.concurrently import IndexId
+from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop import dropped_indexes
+from shardforge.sql.ddl.drop.statements import dropped_indexes
+from shardforge.sql.ddl.indexes import concurrently, reindex
+from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
+from shardforge.sql.ddl.privileges import statement_rights
+from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
 from shardforge.sql.session.ddl_context import begin_ddl
 
 if TYPE_CHECKING:

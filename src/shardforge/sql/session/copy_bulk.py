@@ -27,8 +27,8 @@ from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Enum, Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.backfill import has_rows
-from shardforge.sql.ddl.bulk import BulkWriter
+from shardforge.sql.ddl.backfill.by_rows import has_rows
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.copy_defaults import Numbers, defaults_of
 from shardforge.sql.session.copy_encoded import EncodedRows

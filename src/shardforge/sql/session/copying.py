@@ -15,7 +15,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.ddl import create_table_for_query
-from shardforge.sql.ddl.materialized import computed
+from shardforge.sql.ddl.views.materialized import computed
 from shardforge.sql.session import changefeed, copy_bulk, copy_files, materialized, prepared_sql, read_only
 from shardforge.sql.session.copy_binary import (
     HEADER,

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from shardforge.sql.ddl import materialized
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.views import materialized
 from shardforge.sql.session import read_only
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.prepared import Prepared

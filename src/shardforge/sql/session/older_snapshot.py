@@ -3,7 +3,8 @@
 CREATE INDEX lets readers go on: one of them whose snapshot is older than the commit that brought the index's entries
 sees none of them, so that its statements are planned without the index. Rows that a rewrite or TRUNCATE gave other
 keys since cannot be seen either, and those of before are being removed: PostgreSQL shows such a table empty, we refuse.
-A transaction's own DDL over many rows commits them in batches (`ddl.bulk`), which its snapshot may not see either.
+A transaction's own DDL over many rows commits them in batches (`ddl.backfill.writer`), which its snapshot may not see
+either.
 Source: PostgreSQL 15, pg_index.indcheckxmin; the manual, chapter 13.6 (Caveats).
 """
 

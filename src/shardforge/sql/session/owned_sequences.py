@@ -6,7 +6,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
-from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 
 
 def owned_sequence(snapshot: CatalogSnapshot, relation: Relation, name: str) -> Sequence | None:

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.privileges import Securable, column_rights, options_of, rights_of
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import memberships
-from shardforge.sql.ddl.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.types import oids
 
 if TYPE_CHECKING:

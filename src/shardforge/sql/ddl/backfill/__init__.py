@@ -1,0 +1,1 @@
+"""Index builds and table rewrites over the rows that a table has."""

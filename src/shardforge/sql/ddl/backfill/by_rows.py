@@ -1,0 +1,338 @@
+"""Work over all rows of a table: building an index, verifying a new constraint, counting; for rewriting see `rewrite`.
+
+The table is locked against writers, so its rows are those of the newest committed versions and the transaction's own
+writes; or another transaction gives the snapshot that is read.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c, catalog/index.c.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
+from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_workers import copy_by_files
+from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.execute.constraints.key_types import KeyTypes
+from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.functions.waiting import waited
+from shardforge.sql.plan.changes import referenced
+from shardforge.sql.types.registry import output_function
+from shardforge.txn.coordinator import Transaction
+
+ROWS_A_TURN: Final = 100
+"""What is done with them takes some milliseconds, in which nobody else runs."""
+
+Row = tuple[Any, ...]
+Evaluate = Callable[[Row], Any]
+
+
+def row_writer(ddl: Ddl, table: Table) -> RowWriter:
+    """Keys, entries and codec of the table's rows, with its index expressions bound."""
+    bound: dict[int, list[tree.Expression | None]] = {
+        index.id: _bound_columns(ddl, table, index) for index in table.indexes
+    }
+    predicates: dict[int, tree.Expression] = {
+        index.id: found for index in table.indexes if (found := _bound_predicate(ddl, table, index)) is not None
+    }
+    return RowWriter(table, bound, predicates)
+
+
+def index_writer(ddl: Ddl, table: Table, index: Index) -> IndexWriter:
+    """The entries of one index of the table."""
+    position = stored_positions(table)
+    layout = {tree.ColumnId(attnum): offset for attnum, offset in position.items()}
+    return IndexWriter(
+        table, index, position, layout, _bound_columns(ddl, table, index), _bound_predicate(ddl, table, index)
+    )
+
+
+def _bound_columns(ddl: Ddl, table: Table, index: Index) -> list[tree.Expression | None]:
+    return [
+        None if part.expression is None else expressions.bind(ddl, table, part.expression) for part in index.columns
+    ]
+
+
+def _bound_predicate(ddl: Ddl, table: Table, index: Index) -> tree.Expression | None:
+    return None if index.predicate is None else expressions.bind(ddl, table, index.predicate)
+
+
+async def _scan(
+    ddl: Ddl, table: Table, reading: Transaction | None = None
+) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
+    """Chunks of (row key, row bytes), every row of the table once."""
+    transaction = reading or _newest(ddl)
+    space = IndexSpace(table, table.indexes[0])
+    owns = space.owner()
+    for start, end in space.whole():
+        async with aclosing(transaction.scan(start, end)) as chunks:
+            async for chunk in chunks:
+                yield chunk if owns is None else [pair for pair in chunk if owns(pair[0])]
+
+
+def _newest(ddl: Ddl) -> Transaction:
+    """The statement's own transaction, about to read what is newest."""
+    transaction = ddl.transaction
+    transaction.begin_statement()  # of READ COMMITTED, as DDL is carried out: `Transaction.as_of_now`
+    return transaction
+
+
+async def scan_rows(
+    ddl: Ddl, table: Table, reading: Transaction | None = None
+) -> AsyncGenerator[list[tuple[bytes, Row]], None]:
+    """Chunks of (row key, row in the newest layout), every row of the table once; as `reading` sees them."""
+    decode = None
+    async with aclosing(_scan(ddl, table, reading)) as chunks:
+        async for chunk in chunks:
+            for start in range(0, len(chunk), ROWS_A_TURN):
+                decode = decode or row_codec(table).decode  # most tables that migrations change have no rows
+                part = chunk[start : start + ROWS_A_TURN]
+                yield [(key, decode(value)) for key, value in part]
+                await asyncio.sleep(0)  # a scan in memory never waits: let others run
+
+
+async def count_rows(ddl: Ddl, table: Table) -> int:
+    """How many rows the table has."""
+    total = 0
+    async for chunk in _scan(ddl, table):
+        total += len(chunk)
+        await asyncio.sleep(0)
+    return total
+
+
+async def has_rows(ddl: Ddl, table: Table, *, more_than: int = 0) -> bool:
+    """Whether the table has a row, or more than so many."""
+    found = 0
+    async with aclosing(_scan(ddl, table)) as chunks:
+        async for chunk in chunks:
+            found += len(chunk)
+            if found > more_than:
+                return True
+    return False
+
+
+# ---- expressions over rows -----------------------------------------------------------------------
+
+
+def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
+    """An expression over the table's columns as a function of a row in its newest layout."""
+    layout = {tree.ColumnId(i): at for i, at in stored_positions(table).items()}
+    compiled = compile_expression(expression, layout)
+    context = ddl.ctx.execution
+    return lambda row: compiled(row, context)
+
+
+async def evaluate(ddl: Ddl, function: Evaluate, row: Row) -> Any:
+    """The function's value, waiting for sequence values where it needs them."""
+    return await waited(lambda: function(row), ddl.ctx.execution.eval)
+
+
+# ---- indexes -------------------------------------------------------------------------------------
+
+
+def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> QueryError:
+    """The error for two rows with the same unique key."""
+    by_id = {c.id: c.name for c in table.columns}
+    names = ", ".join(by_id.get(part.column_id) or str(part.expression) for part in index.columns)
+    return QueryError(
+        f'could not create unique index "{index.name}"',
+        "23505",
+        detail=f"Key ({names})=({shown_values(ddl, table, index, values)}) is duplicated.",
+        schema=schema_of(ddl, table).name,
+        table=table.name,
+        constraint=index.name,
+    )
+
+
+def shown_values(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> str:
+    """Key values as messages show them."""
+    types = {c.id: c.type_oid for c in table.columns}
+    texts = []
+    for part, value in zip(index.columns, values, strict=True):
+        oid = types.get(part.column_id, part.type_oid)
+        texts.append("null" if value is None else output_function(oid, ddl.ctx.settings)(value))
+    return ", ".join(texts)
+
+
+def entries_of(table: Table, index: Index) -> codec.Dropped:
+    """The entries of one index, to be removed. The guards of its constraint stay (`execute.constraints.deferrable_keys`)."""
+    unguarded = replace(index, deferrable=False, exclusion=())
+    indexes = tuple(unguarded if one.id == index.id else one for one in table.indexes)
+    return codec.Dropped(replace(table, indexes=indexes), (index.number,))
+
+
+async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
+    """Write the entries of the table's new index, then the descriptor. Raises: 23505."""
+    table = replace(table, version=table.version + 1)
+    writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
+    shown = ddl.store.progress
+    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
+    shown[ddl.ctx.session_id] = progress
+    try:
+        with ddl.ctx.as_owner(table):
+            await _write_entries(ddl, table, index, writer, progress)
+    finally:
+        shown.pop(ddl.ctx.session_id, None)
+    await writer.finish()
+    if ddl.transaction.keeps_snapshot and index.unique:
+        ddl.transaction.built += (_has_key(IndexSpace(table, index)),)
+    if ddl.transaction.set_aside and ddl.is_committed(table):  # it may see rows that are not in the index any more
+        ddl.store.note_unseen([index.id])
+    await ddl.put(table)
+    if index.deferrable and not index.exclusion:
+        await verify_distinct(ddl, table, index)
+    return table
+
+
+async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWriter, progress: IndexProgress) -> None:
+    entries = index_writer(ddl, table, index)
+    context = ddl.ctx.execution
+    try:
+        if not await copy_by_files(ddl, table, table, (index.number,), writer, progress=progress):
+            async for chunk in scan_rows(ddl, table):
+                progress.rows += len(chunk)
+                for row_key, row in chunk:
+                    for found in entries.entries(row, context):
+                        if writer.add(found.key, row_key, unique=index.unique):
+                            await writer.flush()
+            await writer.verify()
+    except DuplicateKeyError:
+        raise await _found_twice(ddl, table, entries) from None
+
+
+def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
+    """Tells whether a key is one of the index."""
+    spans, owns = space.whole(), space.owner()
+    return lambda key: any(start <= key < end for start, end in spans) and (owns is None or owns(key))
+
+
+async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
+    """23505 when two rows have the same key in an index whose entries do not tell."""
+    keys = index_writer(ddl, table, index)
+    encode = IndexSpace(table, guard_of(index)).unique_key
+    context = ddl.ctx.execution
+    seen: set[bytes] = set()
+    async for chunk in scan_rows(ddl, table):
+        for _, row in chunk:
+            values = keys.values(row, context)
+            if None in values and not index.nulls_not_distinct:
+                continue
+            key = encode(values, keys.shard(row))
+            if key in seen:
+                raise duplicate(ddl, table, index, values)
+            seen.add(key)
+
+
+async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter) -> QueryError:
+    """The error for two rows with the same entry: look for them again, to show its values."""
+    context = ddl.ctx.execution
+    seen: set[bytes] = set()
+    async for chunk in scan_rows(ddl, table):
+        for _, row in chunk:
+            found = entries.entry(row, context)
+            if found is None or not found.unique:
+                continue
+            if found.key in seen:
+                return duplicate(ddl, table, entries.index, entries.values(row, context))
+            seen.add(found.key)
+    raise AssertionError("the duplicate's rows are in the table, which is locked")
+
+
+# ---- verifying -----------------------------------------------------------------------------------
+
+
+def contains_nulls(ddl: Ddl, table: Table, column: str) -> QueryError:
+    """The error for a NOT NULL that rows already break."""
+    return QueryError(
+        f'column "{column}" of relation "{table.name}" contains null values',
+        "23502",
+        schema=schema_of(ddl, table).name,
+        table=table.name,
+        column=column,
+    )
+
+
+async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
+    """23514 when a row does not satisfy the check."""
+    holds = evaluator(ddl, table, expressions.bind(ddl, table, check.expression))
+    async for chunk in scan_rows(ddl, table):
+        for _, row in chunk:
+            if holds(row) is False:
+                raise QueryError(
+                    f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
+                    "23514",
+                    schema=schema_of(ddl, table).name,
+                    table=table.name,
+                    constraint=check.name,
+                )
+
+
+async def verify_not_null(ddl: Ddl, table: Table, column_id: int, name: str) -> None:
+    """23502 when a row has NULL in the column."""
+    position = stored_positions(table)[column_id]
+    async for chunk in scan_rows(ddl, table):
+        if any(row[position] is None for _, row in chunk):
+            raise contains_nulls(ddl, table, name)
+
+
+async def keep_referenced(ddl: Ddl, target: Table) -> None:
+    """Let nobody take rows away from a table, or from its partitions, that new foreign keys are about to refer to."""
+    locked = await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE)
+    for partition in partitions_of(ddl.catalog, locked):
+        await keep_referenced(ddl, partition)
+
+
+async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Table) -> None:
+    """23503 when a row's key is not in the referenced table."""
+    keys = ReferencedKeys(referenced(ddl.catalog, key, target))
+    position = stored_positions(table)
+    pick = picker([position[column_id] for column_id in key.columns])
+    to_target = KeyTypes(table, key, target).to_target
+    async for chunk in scan_rows(ddl, table):
+        wanted = [pick(row) for _, row in chunk]
+        if key.match_full and any(None in values and any(v is not None for v in values) for values in wanted):
+            raise _dangling(ddl, table, key, target, None)
+        complete = [values for values in wanted if None not in values]
+        sought = [keys.of(to_target(values)) for values in complete]
+        found = await ddl.transaction.get_many([wanted_key or b"" for wanted_key in sought])
+        for values, wanted_key, present in zip(complete, sought, found, strict=True):
+            if present is None or wanted_key is None:
+                raise _dangling(ddl, table, key, target, values)
+
+
+def _dangling(ddl: Ddl, table: Table, key: ForeignKey, target: Table, values: Sequence[Any] | None) -> QueryError:
+    by_id = {c.id: c for c in table.columns}
+    columns = [by_id[column_id] for column_id in key.columns]
+    if values is None:
+        detail = "MATCH FULL does not allow mixing of null and nonnull key values."
+    else:
+        texts = [
+            output_function(column.type_oid, ddl.ctx.settings)(value)
+            for column, value in zip(columns, values, strict=True)
+        ]
+        names = ", ".join(column.name for column in columns)
+        detail = f'Key ({names})=({", ".join(texts)}) is not present in table "{target.name}".'
+    return QueryError(
+        f'insert or update on table "{table.name}" violates foreign key constraint "{key.name}"',
+        "23503",
+        detail=detail,
+        schema=schema_of(ddl, table).name,
+        table=table.name,
+        constraint=key.name,
+    )

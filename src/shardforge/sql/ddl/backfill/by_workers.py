@@ -1,0 +1,301 @@
+"""Copying the rows of a table into new storage, or into a new index, by a worker: see `sql.bulk`.
+
+The worker reads copies of the shards' engines, which cost no more than some links. So this process does no work a row.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Sequence
+from contextlib import AsyncExitStack
+from itertools import pairwise
+from typing import Any, Final, TypeVar
+
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.sql.bulk.convertible import CONVERTIBLE
+from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, Sorted, Twice
+from shardforge.sql.bulk.workers import Work, Workers
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
+from shardforge.sql.ddl.context import Ddl
+from shardforge.storage.estimation import amount_of, cuts_of_span
+from shardforge.txn.bulk.ingest import moment
+from shardforge.txn.bulk.pieces import RefusedError
+from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.participant import Participant
+from shardforge.txn.reads import wait_for
+
+INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
+
+ROWS_MIN: Final = 20_000
+"""Fewer are written one by one sooner than a worker has begun."""
+ROWS_A_WORKER: Final = 200_000
+"""With so many more another worker begins, if there is one."""
+
+T = TypeVar("T")
+Span = tuple[bytes, bytes]
+
+
+def is_convertible(old: Column, new: Column) -> bool:
+    """Whether whole columns can be converted, from one type to another without a length."""
+    return (old.type_oid, new.type_oid) in CONVERTIBLE and old.typmod < 0 and new.typmod < 0 and not new.domain
+
+
+async def copy_by_files(
+    ddl: Ddl,
+    old: Table,
+    new: Table,
+    indexes: tuple[int, ...],
+    writer: BulkWriter,
+    reading: Transaction | None = None,
+    progress: IndexProgress | None = None,
+) -> bool:
+    """Write the rows of `old` as those of `new`, or entries of these indexes only. False: that is to be done by rows.
+
+    What is read is what is newest, of a table that is locked, or what `reading` sees.
+    Raises: DuplicateKeyError.
+    """
+    workers = ddl.ctx.workers
+    written = [index for index in new.indexes if not indexes or index.number in indexes]
+    if writer.inside or workers is None or not workers.available or not all(index.plain for index in written):
+        return False
+    space = IndexSpace(old, old.indexes[0])
+    spans = space.whole()
+    transaction = ddl.transaction
+    if transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans):
+        return False
+    timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
+    for shard in _shards(ddl, spans) or ():
+        await _applied(shard, spans, timestamp)  # else the rows of a large commit just now would not count
+    numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
+    parts = await _parts(ddl, old, workers_max=1 if numbered else workers.spare)
+    if not parts:
+        return False
+    copier = _Copier(ddl, writer, (old, new), indexes, timestamp, progress)
+    async with AsyncExitStack() as stack:
+        jobs = []
+        for part in parts:
+            work = await stack.enter_async_context(await workers.take())
+            copies = await _copies(ddl, old, part, timestamp, work)
+            if copies is None:
+                return False
+            jobs.append((work, copies, part))
+        await writer.begin()
+        if not all(await _together([copier.copy(*job) for job in jobs])):
+            return False  # what was written stays behind the marker of the statement, which fails
+        (first, _, _), *others = jobs
+        seen = [await work.call("seen", kind=list[Seen]) for work, _, _ in others]
+        if await first.call("twice", *seen, kind=Twice | None) is not None:
+            raise DuplicateKeyError
+    if numbered:
+        await ddl.store.sequences.continue_rowids_after(new.storage_id, copier.rows)
+    return True
+
+
+async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]]:
+    """The spans of a table's rows, for each worker that is worth it; none where rows are better written one by one."""
+    rows = await estimated_rows(ddl, table, enough=ROWS_A_WORKER * workers_max) or 0
+    if rows < ROWS_MIN:
+        return []
+    spans, count = IndexSpace(table, table.indexes[0]).whole(), min(workers_max, max(1, rows // ROWS_A_WORKER))
+    shards = _shards(ddl, spans)
+    if count > 1 and len(spans) == 1 and shards:
+        [(start, end)] = spans
+        if len(shards) == 1:
+            cuts = cuts_of_span(shards[0].replica.engine, start, end, count)
+        else:
+            cuts = [shard.descriptor.span.start for shard in shards[1:]]
+        spans = list(pairwise([start, *cuts, end]))
+    size = -(-len(spans) // count)
+    return [spans[at : at + size] for at in range(0, len(spans), size)]
+
+
+async def _together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+    """What each returns. When one fails, the others are given up."""
+    running = [asyncio.create_task(one) for one in work]
+    try:
+        return await asyncio.gather(*running)
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+
+
+def _shards(ddl: Ddl, spans: Sequence[Span]) -> list[Participant] | None:
+    """The shards that hold the spans; None unless all of them are led here."""
+    router = ddl.store.coordinator.router
+    found = list(dict.fromkeys(shard for start, end in spans for shard, _, _ in router.shards_of(start, end)))
+    return found if all(shard.remote is None and shard.term for shard in found) else None
+
+
+async def estimated_rows(ddl: Ddl, table: Table, *, enough: int = INFINITY) -> int | None:
+    """About how many rows a table has, or at least `enough`. None: another node leads some of its shards."""
+    space = IndexSpace(table, table.indexes[0])
+    spans, owns, found = space.whole(), space.owner(), 0
+    for shard in _shards(ddl, spans) or ():
+        for start, end in spans:
+            found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
+            if found >= enough:
+                return found
+            await asyncio.sleep(0)  # a look takes some milliseconds
+    return None if _shards(ddl, spans) is None else found
+
+
+async def _applied(shard: Participant, spans: Sequence[Span], timestamp: Timestamp) -> None:
+    """Return when every commit up to a timestamp, drawn by now, is in the shard's engine."""
+    for start, end in spans:
+        for commit in shard.pending.visible_in(start, end, timestamp):  # those that begin from now on are later
+            while shard.pending.commits.get(commit.txn) is commit and commit.hides_from(timestamp):
+                await wait_for(commit)
+
+
+async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
+    """Write the entries of the rows that are there, while others write both. False: that is to be done by rows.
+
+    A run is the entries as they are at one moment, under that moment's timestamp: what others write later is newer.
+    Nothing that they remove may be collected before the run is linked, or the entry would come back.
+    """
+    workers = ddl.ctx.workers
+    if workers is None or not workers.available or not index.plain:
+        return False
+    if index.unique and table.sharding.kind == "colocated":  # whose entries cannot be counted quickly
+        return False
+    parts = await _parts(ddl, table, workers_max=workers.spare)
+    if not parts:
+        return False
+    try:
+        await _together([_fill(ddl, workers, (table, index), part, progress) for part in parts])
+    except (RefusedError, _LedByOthersError, DuplicateKeyError):
+        return False
+    return not index.unique or await _all_have_entries(ddl, table, index)
+
+
+async def _fill(
+    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Span], progress: IndexProgress
+) -> None:
+    while spans:
+        at = await _fill_run(ddl, workers, target, spans, progress)
+        spans = [(max(start, at), end) for start, end in spans if at < end]
+
+
+async def _fill_run(
+    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Span], progress: IndexProgress
+) -> bytes:
+    """One run of entries, of rows in the spans, which ascend. Where the next one begins.
+
+    Raises: RefusedError, _LedByOthersError, DuplicateKeyError.
+    """
+    table, index = target
+    coordinator = ddl.store.coordinator
+    coordinator.check_room()
+    pinned = coordinator.oracle.last
+    coordinator.snapshots.pin(pinned)
+    try:
+        entries = IndexSpace(table, index).whole()
+        async with await workers.take() as work, moment(coordinator, entries) as now:
+            copies = None if _shards(ddl, entries) is None else await _copies(ddl, table, spans, now.timestamp, work)
+            if copies is None:  # only the leader here knows what is being read here
+                raise _LedByOthersError
+            numbers = (index.number,)
+            await work.begin(
+                CopyRequest(copies, table, table, numbers, tuple(spans), now.timestamp, str(work.folder), work.plain)
+            )
+            found = Progress(0, full=False)
+            while not (found.full or found.done):
+                before, found = found, await work.call("gather", kind=Progress)
+                progress.rows += found.rows - before.rows
+            if found.rows:
+                run: Sorted = await work.call("sort", kind=Sorted)
+                if run.twice is not None:
+                    raise DuplicateKeyError
+                await now.link(
+                    work.blocking, await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile])
+                )
+            return spans[-1][1] if found.done else found.last + b"\x00"
+    finally:
+        coordinator.snapshots.unpin(pinned)
+
+
+async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
+    """Whether a unique index that others keep up has an entry for each row: of two rows with one key, one has none.
+
+    Who looked for a key before its entry was there may not have committed yet, and so is waited for.
+    """
+    await ddl.outlast_writers(table)
+    reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+    try:
+        rows, entries = [
+            sum([count async for count in reading.count(IndexSpace(table, one).whole())])
+            for one in (table.indexes[0], index)
+        ]
+    finally:
+        await reading.rollback()
+    return rows == entries
+
+
+class _LedByOthersError(Exception):
+    """Another node leads one of the shards."""
+
+
+async def _copies(
+    ddl: Ddl, table: Table, spans: Sequence[Span], timestamp: Timestamp, work: Work
+) -> tuple[str, ...] | None:
+    """Copies of the engines that have some rows of a table, with every commit on the table up to a timestamp."""
+    # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
+    rows = IndexSpace(table, table.indexes[0]).whole()
+    shards = _shards(ddl, spans)
+    generation = ddl.store.coordinator.router.generation
+    copies = []
+    for number, shard in enumerate(shards or ()):
+        await _applied(shard, rows, timestamp)
+        folder = work.folder / f"copy.{number}"
+        engine = shard.replica.engine
+        await work.blocking.run(lambda engine=engine, folder=folder: engine.checkpoint(folder))  # type: ignore[misc]
+        copies.append(str(folder))
+    # A shard that was split meanwhile has let go of rows.
+    if shards is None or generation != ddl.store.coordinator.router.generation or _shards(ddl, spans) != shards:
+        return None
+    return tuple(copies)
+
+
+class _Copier:
+    """Writes the rows of one table as those of another one, or entries of some indexes only; with several workers."""
+
+    def __init__(
+        self,
+        ddl: Ddl,
+        writer: BulkWriter,
+        tables: tuple[Table, Table],
+        indexes: tuple[int, ...],
+        timestamp: Timestamp,
+        progress: IndexProgress | None,
+    ) -> None:
+        self._ddl = ddl
+        self._writer = writer
+        self._tables = tables
+        self._indexes = indexes
+        self._timestamp = timestamp
+        self._progress = progress
+        self.rows = 0
+        """Read so far."""
+
+    async def copy(self, work: Work, copies: tuple[str, ...], spans: Sequence[Span]) -> bool:
+        """The rows of some spans. False: one of them cannot be in the new table. Raises: DuplicateKeyError."""
+        old, new = self._tables
+        folder = str(work.folder)
+        await work.begin(
+            CopyRequest(copies, old, new, self._indexes, tuple(spans), self._timestamp, folder, work.plain)
+        )
+        found = Progress(0, full=False)
+        while not found.done:
+            before, found = found, await work.call("gather", kind=Progress)
+            self.rows += found.rows - before.rows
+            if self._progress is not None:
+                self._progress.rows = self.rows
+            if found.doubtful:
+                return False
+            if (found.full or found.done) and found.rows and await self._writer.link(work) is not None:
+                raise DuplicateKeyError
+        return True

@@ -1,0 +1,1 @@
+"""DROP, and the dependencies that it follows."""

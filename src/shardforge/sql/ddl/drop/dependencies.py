@@ -1,0 +1,561 @@
+"""What depends on an object, and what becomes of it: the plan of a DROP.
+
+A plan starts from the objects named; `expand` follows dependencies to everything else that would break. What goes
+silently with its owner (indexes, owned sequences, constraints over a dropped column) is not reported; the rest is the
+DETAIL of 2BP01 under RESTRICT and the notice under CASCADE.
+Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletions, reportDependentObjects).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from math import inf
+from operator import attrgetter
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import breathe
+from shardforge.sql import pgdata
+from shardforge.sql.bind.inheritance import descendants
+from shardforge.sql.catalog.collations import own_oid
+from shardforge.sql.catalog.descriptors import (
+    Column,
+    Extension,
+    ForeignKey,
+    Index,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    Trigger,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.object_names import WORDS, dictionaries_of, object_by_id, object_name
+from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.catalog.routine_parts import Parameter, Uses
+from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.trigger_functions import trigger_function
+from shardforge.sql.catalog.typenames import (
+    cast_name,
+    extension_name,
+    routines_named,
+    type_below,
+    types_named,
+    types_of,
+    types_of_domain,
+    user_type_name,
+)
+from shardforge.sql.catalog.usertypes import base_of, named_types
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.drop.plan import DropPlan
+from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.tables.partition_keys import is_in_key
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.types.registry import find_type, format_type, type_by_oid
+from shardforge.sql.types.textsearch_names import UNACCENT
+
+WORD = {Table: "table", View: "view", Sequence: "sequence"}
+
+
+def visible_name(ddl: Ddl, relation: StoredRelation) -> str:
+    """The relation's name, with its schema when its bare name would not find it."""
+    if ddl.catalog.is_visible(relation, ddl.search_path):
+        return relation.name
+    schema, name = ddl.catalog.qualified_name(relation)
+    return f"{schema}.{name}"
+
+
+def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObject) -> str:
+    """The object as messages name it: `table t`."""
+    if isinstance(relation, NamedObject):
+        return f"{WORDS[type(relation)]} {object_name(ddl.catalog, relation, ddl.search_path)}"
+    if isinstance(relation, Routine):
+        schema = ddl.catalog.schema_by_id(relation.schema_id)
+        found = [known for known in ddl.catalog.routines.named(relation.name) if known.routine.id == relation.id]
+        near = schema is not None and schema.name in ddl.search_path and bool(found)
+        place = "" if near or schema is None else f"{schema.name}."
+        signature = ",".join(_parameter_type(ddl, parameter) for parameter in inputs(relation))
+        return f"function {place}{relation.name}({signature})"
+    if isinstance(relation, UserType):
+        return f"type {user_type_name(relation, ddl.catalog, ddl.search_path)}"
+    materialized = isinstance(relation, Table) and relation.query is not None
+    return f"{'materialized view' if materialized else WORD[type(relation)]} {visible_name(ddl, relation)}"
+
+
+def _parameter_type(ddl: Ddl, parameter: Parameter) -> str:
+    if domain := ddl.catalog.domain_by_id(parameter.domain & ~1):
+        return user_type_name(domain, ddl.catalog, ddl.search_path) + "[]" * (parameter.domain % 2)
+    return row.name if (row := ddl.catalog.row_type(parameter.type_oid)) else format_type(parameter.type_oid)
+
+
+class Dependents:
+    """Grows a plan by everything that depends on what is in it."""
+
+    def __init__(self, ddl: Ddl, plan: DropPlan) -> None:
+        self._ddl = ddl
+        self._catalog: CatalogSnapshot = ddl.catalog
+        self._mentions = Mentions(ddl.catalog)
+        self._plan = plan
+        self._followed: set[int] = set()
+        """Objects of text search, and routines, whose dependents are in the plan."""
+
+    def _policies_on(self, oid: int, because: str, names: Callable[[View | Rule], bool]) -> None:
+        """Add the policies and rules that name something, unless their tables go too."""
+        for relation, rule in self._mentions.rules[oid]:
+            if names(rule) and relation.id not in self._plan.relations and rule.oid not in self._plan.rules:
+                self._plan.rules[rule.oid] = (relation, rule)
+                self._plan.reports.append((f"rule {rule.name} on {describe(self._ddl, relation)}", because))
+        for table, policy, query in self._mentions.policies[oid]:
+            if names(query) and table.id not in self._plan.relations and policy.oid not in self._plan.policies:
+                self._plan.policies[policy.oid] = (table, policy)
+                self._plan.reports.append((f"policy {policy.name} on {describe(self._ddl, table)}", because))
+
+    def expand(self) -> None:
+        """Add everything that depends on the plan's relations, schemas, types and columns."""
+        for schema in list(self._plan.schemas.values()):
+            self._of_schema(schema)
+        for extension in list(self._plan.extensions.values()):
+            self._of_extension(extension)
+        for known in list(self._plan.objects.values()):
+            self._of_object(known)
+        for found in list(self._plan.types.values()):
+            self._of_type(found)
+        self._plan.add_partitions(self._catalog)
+        for relation in list(self._plan.relations.values()):
+            self._of_relation(relation)
+        for table, column in list(self._plan.columns.values()):
+            self.of_column(table, column)
+        for routine in list(self._plan.routines.values()):
+            self._of_routine(routine)
+        for ends, (kept, _) in self._catalog.routines.casts.items():
+            needed = (*(self._plan.types.get(base_of(oid)) for oid in ends), self._plan.routines.get(kept.routine.id))
+            because = next((describe(self._ddl, gone) for gone in needed if gone is not None), "")
+            if because:
+                self._plan.reports.append((cast_name(self._catalog, ends, self._ddl.search_path), because))
+
+    def _add(self, relation: StoredRelation, because: str) -> None:
+        if relation.id in self._plan.relations:
+            return
+        self._plan.relations[relation.id] = relation
+        self._plan.reports.append((describe(self._ddl, relation), because))
+        self._of_relation(relation)
+
+    def _of_schema(self, schema: Schema) -> None:
+        inside: list[StoredRelation] = []
+        for found in sorted(self._catalog.types(), key=lambda t: t.id):
+            if found.schema_id == schema.id:
+                self._add_type(found, f"schema {schema.name}")
+        for known_object in sorted(self._catalog.objects, key=lambda found: found.id):
+            if known_object.schema_id == schema.id:
+                self._object(known_object, f"schema {schema.name}")
+        for extension in self._catalog.extensions:
+            if extension.schema_id == schema.id and extension.id not in self._plan.extensions:
+                self._plan.extensions[extension.id] = extension
+                self._plan.reports.append((f"extension {extension.name}", f"schema {schema.name}"))
+        for known in self._catalog.routines:
+            if known.routine.schema_id == schema.id and known.routine.id not in self._plan.routines:
+                self._plan.routines[known.routine.id] = known.routine
+                self._plan.reports.append((describe(self._ddl, known.routine), f"schema {schema.name}"))
+        for relation in sorted(self._catalog.relations_of_schema(schema.id), key=lambda r: r.id):
+            if isinstance(relation, Sequence) and relation.owned_by is not None:
+                owner = self._catalog.table_by_id(relation.owned_by[0])
+                if owner is not None and owner.schema_id == schema.id:
+                    continue
+            if relation.id not in self._plan.relations:
+                inside.append(relation)
+                self._plan.relations[relation.id] = relation
+                what = describe(self._ddl, relation)
+                self._plan.reports.append((what, f"schema {schema.name}"))
+                breathe()
+        for relation in inside:
+            self._of_relation(relation)
+
+    def _of_relation(self, relation: StoredRelation) -> None:
+        breathe()
+        because = describe(self._ddl, relation)
+        if isinstance(relation, (Table, View)) and relation.type_oid:
+            self._routines_of({relation.type_oid, relation.array_type_oid}, f"type {relation.name}")
+        if isinstance(relation, Table):
+            for partition in map(self._catalog.table_by_id, relation.partitions):
+                if partition is not None and partition.id not in self._plan.relations:
+                    self._plan.relations[partition.id] = partition
+                    self._of_relation(partition)
+            self._descendants(relation)
+            self._owned_sequences(relation, None)
+            keys = [
+                (key.oid, other, key)
+                for whole in self._wholes(relation)
+                for other in map(self._catalog.table_by_id, whole.referenced_by)
+                if other is not None and other.id not in self._plan.relations
+                for key in other.foreign_keys
+                if key.target == whole.id
+            ]
+            for oid, other, key in sorted(keys, key=lambda item: item[0]):
+                self._views_on(relation.id, because, before=oid)
+                self._foreign_key(other, key, because)
+        self._views_on(relation.id, because)
+        self._bodies(relation.id, because, lambda uses: relation.id in uses.relations)
+        self._policies_on(relation.id, because, lambda query: relation.id in query.depends_on)
+        if isinstance(relation, Sequence):
+            self._defaults_of(relation)
+        elif relation.type_oid:
+            users = self._mentions.row_users(relation.type_oid)
+            self._users_of_type([relation.type_oid], users, f"type {visible_name(self._ddl, relation)}")
+
+    def _descendants(self, table: Table) -> None:
+        """Add what inherits from a table, near before far, each by the last of its parents that goes."""
+        found = [child for child, _ in descendants(self._catalog, table) if child.id not in self._plan.relations]
+        for child in found:
+            assert child.inheritance is not None, "it has a parent"
+            parent = next(oid for oid in reversed(child.inheritance.parents) if oid in self._plan.relations)
+            self._plan.relations[child.id] = child
+            self._plan.reports.append((describe(self._ddl, child), describe(self._ddl, self._plan.relations[parent])))
+        for child in found:
+            self._of_relation(child)
+
+    def _wholes(self, table: Table) -> Iterator[Table]:
+        """The table, and those that stay of which it is a partition: keys to them are also keys to it."""
+        found: Table | None = table
+        while found is not None:
+            yield found
+            above = None if found.bound is None else self._catalog.table_by_id(found.bound.parent)
+            found = None if above is None or above.id in self._plan.relations else above
+
+    def _views_on(self, oid: int, because: str, *, before: float = inf) -> None:
+        """Add the views on a relation, those made before another object has its oid."""
+        for relation, _ in self._mentions.queries[oid]:
+            if relation.id < before:
+                self._add(relation, because)
+
+    def _object(self, found: NamedObject, because: str) -> None:
+        if found.id not in self._plan.objects:
+            self._plan.objects[found.id] = found
+            self._plan.reports.append((describe(self._ddl, found), because))
+
+    def _of_object(self, found: NamedObject) -> None:
+        """What uses a configuration or dictionary of text search."""
+        if found.id in self._followed:
+            return
+        self._followed.add(found.id)
+        because = describe(self._ddl, found)
+        if isinstance(found, SearchDictionary):
+            self._configurations_with(found.id, because)
+        for domain in self._mentions.domains[found.id]:
+            self._add_type(domain, because)
+        for relation in self._mentions.relations[found.id]:
+            query = relation.query if isinstance(relation, Table) else relation
+            if isinstance(query, View) and found.id in query.depends_on_types:
+                self._add(relation, because)
+            elif isinstance(relation, Table) and relation.id not in self._plan.relations:
+                self._collated(found.id, relation, because)
+                self._naming_type(found.id, relation, because)
+        self._policies_on(found.id, because, lambda query: found.id in query.depends_on_types)
+
+    def _collated(self, collation: int, table: Table, because: str) -> None:
+        """Add the columns of a table, and the indexes, that have a collation."""
+        for column in table.columns:
+            if own_oid(column.collation) == collation and not column.dropped:
+                self._column(table, column, because)
+                for other in expressions.generated_from(self._ddl, table, column):
+                    self._column(table, other, f"column {column.name} of {describe(self._ddl, table)}")
+        for index in table.indexes:
+            if any(own_oid(part.collation) == collation for part in index.columns):
+                self._index(table, index, because)
+
+    def _configurations_with(self, dictionary: int, because: str) -> None:
+        """Add the configurations whose words go to a dictionary, and what uses them."""
+        for found in sorted(self._catalog.objects, key=lambda known: known.id):
+            if isinstance(found, SearchConfiguration) and dictionary in dictionaries_of(found):
+                self._object(found, because)
+                self._of_object(found)
+
+    def _of_template(self, template: str) -> None:
+        """Add the dictionaries that are made by a template, and what uses them."""
+        for found in sorted(self._catalog.objects, key=lambda known: known.id):
+            if isinstance(found, SearchDictionary) and found.template == template:
+                self._object(found, f"text search template {template}")
+                self._of_object(found)
+
+    def _of_extension(self, extension: Extension) -> None:
+        """What uses a type, function or dictionary of an extension."""
+        for function in filter(None, [trigger_function(extension.name)]):  # it has the extension's name
+            self._of_routine(function)
+        for other in self._catalog.extensions:
+            if extension.name in pgdata.extensions()[other.name].requires and other.id not in self._plan.extensions:
+                self._plan.extensions[other.id] = other
+                self._plan.reports.append((f"extension {other.name}", f"extension {extension.name}"))
+                self._of_extension(other)
+        for domain in [domain for domain in self._catalog.domains() if domain.extension == extension.name]:
+            self._plan.types[domain.id] = domain
+            self._of_type(domain)
+        if extension.name == pgdata.extension_of(UNACCENT):
+            self._of_template("unaccent")
+            self._configurations_with(UNACCENT, self._of_extensions(UNACCENT))
+        for relation in sorted(self._catalog.relations(), key=lambda relation: relation.id):
+            if relation.id in self._plan.relations or not isinstance(relation, (Table, View)):
+                continue
+            for oid in sorted(types_of(relation)):
+                if pgdata.extension_of(oid) != extension.name:
+                    continue
+                because = self._of_extensions(oid)
+                if isinstance(relation, View):
+                    self._add(relation, because)
+                else:
+                    if find_type(oid) is not None:
+                        self._columns_of_type(relation, type_by_oid(oid).array, f"{because}[]")
+                        self._columns_of_type(relation, oid, because)
+                    self._naming_type(oid, relation, because)
+        for domain in sorted(self._catalog.domains(), key=lambda d: d.id):
+            for oid in sorted(types_of_domain(domain)):
+                if pgdata.extension_of(oid) == extension.name:
+                    self._add_type(domain, self._of_extensions(oid))
+        self._of_classes(extension)
+
+    def _index(self, table: Table, index: Index, because: str) -> None:
+        if index.id not in self._plan.indexes:
+            self._plan.indexes[index.id] = (table, index)
+            self._plan.reports.append((f"index {index.name}", because))
+
+    def _of_classes(self, extension: Extension) -> None:
+        """Indexes with an operator class of an extension."""
+        for table in sorted(self._catalog.tables(), key=lambda table: table.id):
+            gone = {column_id for table_id, column_id in self._plan.columns if table_id == table.id}
+            for index in () if table.id in self._plan.relations else table.indexes[1:]:
+                for part in index.columns:
+                    found = class_of(index.method, part)
+                    if found is not None and found.extension == extension.name and part.column_id not in gone:
+                        what = f"operator class {found.opcname} for access method {index.method}"
+                        self._index(table, index, what)
+
+    def _of_extensions(self, oid: int) -> str:
+        """A type or function of an extension as messages name it."""
+        found = object_by_id(self._catalog, oid)
+        if found is not None:
+            return describe(self._ddl, found)
+        proc = None if find_type(oid) else pgdata.proc_by_oid(oid)
+        name = extension_name(oid, self._catalog, self._ddl.search_path)
+        if proc is None:
+            return f"type {name}"
+        return f"function {name}({','.join(format_type(argument, None) for argument in proc.proargtypes)})"
+
+    def _add_type(self, found: UserType, because: str) -> None:
+        if found.id not in self._plan.types:
+            self._plan.types[found.id] = found
+            self._plan.reports.append((describe(self._ddl, found), because))
+
+    def _bodies(self, oid: int, because: str, names: Callable[[Uses], bool]) -> None:
+        """Add the routines whose bodies cannot be without something, and what uses them."""
+        for routine in self._mentions.bodies[oid]:
+            if routine.uses is not None and routine.id not in self._plan.routines and names(routine.uses):
+                self._plan.routines[routine.id] = routine
+                self._plan.reports.append((describe(self._ddl, routine), because))
+                self._of_routine(routine)
+
+    def _of_routine(self, routine: Routine) -> None:
+        if routine.id in self._followed:
+            return
+        self._followed.add(routine.id)
+        because = describe(self._ddl, routine)
+        for operator in routine.operators:
+            sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
+            self._plan.reports.append((f"operator {operator.name}({','.join(sides)})", because))
+        for other in self._mentions.aggregates[routine.id]:
+            if other.id not in self._plan.routines:
+                self._plan.routines[other.id] = other
+                self._plan.reports.append((describe(self._ddl, other), because))
+        users = self._mentions.relations[routine.id]
+        for table in users:
+            if isinstance(table, Table):
+                if table.id not in self._plan.relations:
+                    self._naming_type(routine.id, table, because)
+                self._triggers_of(routine, table)
+        for relation in users:
+            view = relation.query if isinstance(relation, Table) else relation
+            if isinstance(relation, View):
+                self._triggers_of(routine, relation)
+            if isinstance(view, View) and routine.id in view.depends_on_routines:
+                self._add(relation, because)
+        self._bodies(routine.id, because, lambda uses: routine.id in uses.others)
+        self._policies_on(routine.id, because, lambda query: routine.id in query.depends_on_types)
+
+    def _triggers_of(self, routine: Routine, relation: Table | View) -> None:
+        """Add the triggers of a relation that call a function."""
+        for trigger in relation.triggers:
+            if trigger.routine == routine.id and relation.id not in self._plan.relations:
+                self._plan.triggers[trigger.oid] = (relation, trigger)
+                what = f"trigger {trigger.name} on {describe(self._ddl, relation)}"
+                self._plan.reports.append((what, describe(self._ddl, routine)))
+
+    def _routines_of(self, types: set[int], because: str) -> None:
+        """Add the routines that take or return one of these types."""
+        for routine in sorted((one for oid in types for one in self._mentions.signatures[oid]), key=attrgetter("id")):
+            if routine.id not in self._plan.routines:
+                self._plan.routines[routine.id] = routine
+                self._plan.reports.append((describe(self._ddl, routine), because))
+
+    def _of_type(self, found: UserType) -> None:
+        because = describe(self._ddl, found)
+        own = [oid for _, oid in named_types(found)]
+        users = self._mentions.relations[found.id]
+        self._routines_of({*own, *(oid + 1 for oid in own)}, because)
+        for table in users:
+            if isinstance(table, Table) and table.of_type == found.id:
+                self._add(table, because)
+        self._users_of_type(own, users, because)
+
+    def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
+        """Add what uses a type. `own`: its oid, then that of its multirange type. `users`: the relations that do."""
+        used = own[0]
+        self._bodies(used, because, lambda uses: used in uses.others)
+        self._policies_on(used, because, lambda query: used in query.depends_on_types)
+        for relation in users:
+            if isinstance(relation, Table) and relation.id not in self._plan.relations:
+                for oid in own:
+                    self._columns_of_type(relation, oid + 1, f"{because}[]")
+        for domain in self._mentions.domains[used]:
+            if domain.id not in self._plan.types:
+                self._add_type(domain, because)
+                self._of_type(domain)
+        for composite in self._mentions.composites[used]:
+            for column in composite.columns if composite.id not in self._plan.types else ():
+                if used in type_below(column.type_oid) | type_below(column.domain):
+                    what = f"column {column.name} of composite {describe(self._ddl, composite)}"
+                    raise QueryError(
+                        f"cannot drop {because} because other objects depend on it",
+                        "2BP01",
+                        detail=f"{what} depends on {because}",
+                        hint="Drop the composite type, or this attribute, first.",
+                    )
+        for relation in users:
+            query = relation.query if isinstance(relation, Table) else relation
+            if isinstance(query, View) and used in query.depends_on_types:
+                self._add(relation, because)
+            if isinstance(relation, Table) and relation.id not in self._plan.relations:
+                for oid in own:
+                    self._columns_of_type(relation, oid, because)
+                self._naming_type(used, relation, because)
+
+    def _columns_of_type(self, table: Table, type_oid: int, because: str) -> None:
+        place = describe(self._ddl, table)
+        columns = [c for c in reversed(table.columns) if type_oid in (c.domain, c.type_oid) and not c.dropped]
+        for column in sorted(columns, key=lambda c: c.generated is not None):
+            if (table.id, column.id) not in self._plan.columns:
+                self._column(table, column, because)
+                for other in expressions.generated_from(self._ddl, table, column):
+                    self._column(table, other, f"column {column.name} of {place}")
+
+    def _naming_type(self, used: int, table: Table, because: str) -> None:
+        """Whatever of the table names the type or function and does not go with a column."""
+
+        def named(text: str | None) -> bool:
+            return text is not None and (used in types_named(text) or used in routines_named(text))
+
+        if table.partitioning is not None and any(named(part.expression) for part in table.partitioning.columns):
+            self._add(table, because)
+        if table.id in self._plan.relations:
+            return
+        place = describe(self._ddl, table)
+        gone = {column_id for table_id, column_id in self._plan.columns if table_id == table.id}
+        for column in table.columns:
+            if column.id in gone or column.dropped:
+                continue
+            if named(column.default):
+                self._plan.defaults[table.id, column.id] = (table, column)
+                what = f"default value for column {column.name} of {place}"
+                self._plan.reports.append((what, because))
+            if named(column.generated):
+                self._column(table, column, because)
+
+        def stays(text: str) -> bool:
+            return named(text) and gone.isdisjoint(columns_of(expressions.bind(self._ddl, table, text)))
+
+        for check in table.checks:
+            if stays(check.expression):
+                self._plan.checks[check.oid] = table
+                self._plan.reports.append((f"constraint {check.name} on {place}", because))
+        for index in table.indexes:
+            if any(map(stays, [index.predicate or "", *(p.expression or "" for p in index.columns)])):
+                self._index(table, index, because)
+
+    def _column(self, table: Table, column: Column, because: str) -> None:
+        if is_in_key(self._ddl, table, column):  # the table cannot be without it
+            self._add(table, because)
+        elif (table.id, column.id) not in self._plan.columns and table.id not in self._plan.relations:
+            self._plan.columns[table.id, column.id] = (table, column)
+            what = f"column {column.name} of {describe(self._ddl, table)}"
+            self._plan.reports.append((what, because))
+
+    def _owned_sequences(self, table: Table, column_id: int | None) -> None:
+        for sequence in self._mentions.sequences(table.id):
+            owned = sequence.owned_by
+            if owned is None or sequence.id in self._plan.relations:
+                continue
+            if column_id is None or owned[1] == column_id:
+                self._plan.relations[sequence.id] = sequence
+                self._defaults_of(sequence, owner=owned)
+
+    def _defaults_of(self, sequence: Sequence, owner: tuple[int, int] | None = None) -> None:
+        for table, column in self._mentions.defaults(sequence.id):
+            place = (table.id, column.id)
+            gone = table.id in self._plan.relations or place in self._plan.columns
+            if gone or place == owner or place in self._plan.defaults:
+                continue
+            self._plan.defaults[place] = (table, column)
+            what = f"default value for column {column.name} of {describe(self._ddl, table)}"
+            self._plan.reports.append((what, describe(self._ddl, sequence)))
+
+    def _foreign_key(self, table: Table, key: ForeignKey, because: str) -> None:
+        if key.oid not in self._plan.foreign_keys:
+            self._plan.foreign_keys[key.oid] = (table, key)
+            what = f"constraint {key.name} on {describe(self._ddl, table)}"
+            self._plan.reports.append((what, because))
+
+    def of_column(self, table: Table, column: Column) -> None:
+        """Add what depends on one column: views, foreign keys of other tables, generated columns."""
+        because = f"column {column.name} of {describe(self._ddl, table)}"
+        for relation, view in self._mentions.queries[table.id]:
+            if (table.id, column.id) in view.depends_on_columns:
+                self._add(relation, because)
+        self._bodies(table.id, because, lambda uses: (table.id, column.id) in uses.columns)
+        self._policies_on(table.id, because, lambda query: (table.id, column.id) in query.depends_on_columns)
+        for other in sorted(self._catalog.tables(), key=lambda t: t.id):
+            for key in other.foreign_keys:
+                if key.target == table.id and column.id in key.target_columns:
+                    if any((other.id, own) in self._plan.columns for own in key.columns):
+                        self._plan.foreign_keys.setdefault(key.oid, (other, key))
+                    else:
+                        self._foreign_key(other, key, because)
+        for trigger in table.triggers:
+            if column.id in trigger.columns or _compares(trigger, column.name):
+                self._plan.triggers[trigger.oid] = (table, trigger)
+                self._plan.reports.append((f"trigger {trigger.name} on {describe(self._ddl, table)}", because))
+        self._owned_sequences(table, column.id)
+
+    def of_unique(self, table: Table, columns: tuple[int, ...], because: str) -> None:
+        """Add the foreign keys that need a unique index over these columns."""
+        wanted = sorted(columns)
+        for other in sorted(self._catalog.tables(), key=lambda t: t.id):
+            for key in other.foreign_keys:
+                if key.target == table.id and sorted(key.target_columns) == wanted:
+                    self._foreign_key(other, key, because)
+
+
+def _compares(trigger: Trigger, column: str) -> bool:
+    """Whether WHEN of a trigger names a column of OLD or NEW; `old.*` is whatever the row has."""
+    waiting: list[Any] = [] if trigger.condition is None else [parse_expression(trigger.condition)]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, dict):
+            fields = node.get("ColumnRef", {}).get("fields", [])
+            if len(fields) == 2 and fields[1].get("String", {}).get("sval") == column:
+                return True
+            waiting += node.values()
+        elif isinstance(node, list):
+            waiting += node
+    return False

@@ -1,0 +1,65 @@
+"""DROP of what cannot be there: of kinds of objects that there are none of, and of names whose schema is missing.
+
+Source: PostgreSQL 15, src/backend/commands/dropcmds.c (does_not_exist_skipping).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.create_index import check_method
+from shardforge.sql.ddl.names import sql_words, strings
+
+_ABSENT: Final = {
+    "OBJECT_ACCESS_METHOD": "access method",
+    "OBJECT_CONVERSION": "conversion",
+    "OBJECT_EVENT_TRIGGER": "event trigger",
+    "OBJECT_FDW": "foreign-data wrapper",
+    "OBJECT_FOREIGN_SERVER": "server",
+    "OBJECT_FOREIGN_TABLE": "foreign table",
+    "OBJECT_LANGUAGE": "language",
+    "OBJECT_OPCLASS": "operator class",
+    "OBJECT_OPFAMILY": "operator family",
+    "OBJECT_PUBLICATION": "publication",
+    "OBJECT_STATISTIC_EXT": "statistics object",
+    "OBJECT_TSPARSER": "text search parser",
+    "OBJECT_TSTEMPLATE": "text search template",
+}
+_PRESENT: Final = frozenset({"btree", "hash", "gin", "gist", "spgist", "brin", "heap", "sql", "plpgsql", "python", "c"})
+"""Access methods and languages that there are, and that stay."""
+
+
+def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
+    """DROP of such a kind: a notice with IF EXISTS. Raises: 42704, 0A000, 2BP01."""
+    word = _ABSENT.get(kind)
+    if word is None:
+        raise unsupported(f"DROP {sql_words(kind)}")
+    for item in node["objects"]:
+        names = strings(item["List"]["items"]) if "List" in item else [item["String"]["sval"]]
+        method = ""
+        if kind in ("OBJECT_OPCLASS", "OBJECT_OPFAMILY"):
+            check_method(ddl, {"accessMethod": names[0], "indexParams": []})
+            method = f' for access method "{names.pop(0)}"'
+        if names[-1] in _PRESENT:
+            needs = "it is required by the database system"
+            raise QueryError(f"cannot drop {word} {names[-1]} because {needs}", "2BP01")
+        text = f'{word} "{".".join(names)}" does not exist{method}'
+        if not node.get("missing_ok"):
+            raise QueryError(text, "42704")
+        ddl.notice(f"{text}, skipping")
+    return f"DROP {sql_words(kind)}"
+
+
+@contextmanager
+def skipping(ddl: Ddl, node: Node) -> Iterator[None]:
+    """With IF EXISTS, what a name is made of may be missing too: a schema, or the type of an argument."""
+    try:
+        yield
+    except QueryError as error:
+        if not node.get("missing_ok") or error.sqlstate not in ("3F000", "42704"):
+            raise
+        ddl.notice(f"{error.message}, skipping")

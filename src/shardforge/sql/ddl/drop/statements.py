@@ -1,0 +1,418 @@
+"""DROP TABLE, VIEW, INDEX, SEQUENCE, TYPE, DOMAIN, EXTENSION and SCHEMA.
+
+Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelations).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from itertools import chain
+from typing import Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.snapshot import (
+    SYSTEM_SCHEMAS,
+    Change,
+    IndexRelation,
+    Relation,
+    StoredRelation,
+)
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.drop.dependencies import Dependents, describe, visible_name
+from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
+from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.extensions import dropped_extension
+from shardforge.sql.ddl.indexes.drop_index import drop_indexes, remove_index
+from shardforge.sql.ddl.indexes.statistics import statistics_of
+from shardforge.sql.ddl.named_objects import KINDS as NAMED
+from shardforge.sql.ddl.named_objects import dropped_object
+from shardforge.sql.ddl.names import (
+    WORDS,
+    is_of_kind,
+    refuse_kind,
+    shown,
+    split_name,
+    strings,
+    system_catalog,
+)
+from shardforge.sql.ddl.privileges import ownership
+from shardforge.sql.ddl.privileges.policies import drop_policy
+from shardforge.sql.ddl.routines.functions import find_routine
+from shardforge.sql.ddl.routines.operators import drop_operators
+from shardforge.sql.ddl.routines.triggers import drop_trigger
+from shardforge.sql.ddl.tables.drop_column import remove_column, remove_uses
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.inheritance import with_place
+from shardforge.sql.ddl.usertypes.casts import drop_cast, drop_casts_of
+from shardforge.sql.ddl.usertypes.common import dropped_type
+from shardforge.sql.ddl.views.rules import drop_rule
+from shardforge.storedtypes import ROW_OIDS
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
+
+Drop: TypeAlias = Callable[[Ddl, Node], Awaitable[str]]
+
+_TAGS: Final = {
+    "OBJECT_TABLE": "DROP TABLE",
+    "OBJECT_VIEW": "DROP VIEW",
+    "OBJECT_MATVIEW": "DROP MATERIALIZED VIEW",
+    "OBJECT_INDEX": "DROP INDEX",
+    "OBJECT_SEQUENCE": "DROP SEQUENCE",
+    "OBJECT_SCHEMA": "DROP SCHEMA",
+    "OBJECT_TYPE": "DROP TYPE",
+    "OBJECT_DOMAIN": "DROP DOMAIN",
+    "OBJECT_EXTENSION": "DROP EXTENSION",
+    "OBJECT_FUNCTION": "DROP FUNCTION",
+    "OBJECT_PROCEDURE": "DROP PROCEDURE",
+    "OBJECT_ROUTINE": "DROP ROUTINE",
+    "OBJECT_AGGREGATE": "DROP AGGREGATE",
+    "OBJECT_COLLATION": "DROP COLLATION",
+    "OBJECT_STATISTIC_EXT": "DROP STATISTICS",
+    "OBJECT_TSCONFIGURATION": "DROP TEXT SEARCH CONFIGURATION",
+    "OBJECT_TSDICTIONARY": "DROP TEXT SEARCH DICTIONARY",
+}
+_OF_TABLES: Final[dict[str, tuple[Drop, str]]] = {
+    "OBJECT_TRIGGER": (drop_trigger, "DROP TRIGGER"),
+    "OBJECT_POLICY": (drop_policy, "DROP POLICY"),
+    "OBJECT_RULE": (drop_rule, "DROP RULE"),
+    "OBJECT_OPERATOR": (drop_operators, "DROP OPERATOR"),
+    "OBJECT_CAST": (drop_cast, "DROP CAST"),
+}
+
+
+async def drop(ddl: Ddl, node: Node) -> str:
+    """DROP of the kinds of objects that there are; of others: absent, so 42704 or a notice."""
+    kind = node["removeType"]
+    if kind in _OF_TABLES:
+        function, tag = _OF_TABLES[kind]
+        with skipping(ddl, node):
+            await function(ddl, node)
+        return tag
+    if kind not in _TAGS:
+        return drop_absent(ddl, node, kind)
+    cascade = node.get("behavior") == "DROP_CASCADE"
+    missing_ok = bool(node.get("missing_ok"))
+    if kind in ("OBJECT_TYPE", "OBJECT_DOMAIN"):
+        await _drop_types(ddl, node, cascade=cascade, missing_ok=missing_ok)
+        return _TAGS[kind]
+    if kind == "OBJECT_EXTENSION":
+        await _drop_extensions(ddl, node, cascade=cascade, missing_ok=missing_ok)
+        return _TAGS[kind]
+    if kind in ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE"):
+        await _drop_routines(ddl, node, kind, cascade=cascade, missing_ok=missing_ok)
+        return _TAGS[kind]
+    if kind in NAMED:
+        await _drop_named(ddl, node, kind, cascade=cascade, missing_ok=missing_ok)
+        return _TAGS[kind]
+    if kind == "OBJECT_SCHEMA":
+        await _drop_schemas(ddl, node, cascade=cascade, missing_ok=missing_ok)
+        return _TAGS[kind]
+    if kind == "OBJECT_INDEX":
+        await drop_indexes(ddl, dropped_indexes(ddl, node), cascade=cascade)
+        return _TAGS[kind]
+    found = _relations(ddl, node)
+    plan = DropPlan()
+    for relation in found:
+        assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
+        if isinstance(relation, Sequence) and relation.identity and relation.owned_by is not None:
+            raise _required(ddl, relation)
+        plan.relations[relation.id] = relation
+    names = [describe(ddl, relation) for relation in plan.relations.values()]
+    what = names[0] if len(names) == 1 else "desired object(s)"
+    await carry_out(ddl, plan, what, cascade=cascade)
+    return _TAGS[kind]
+
+
+def _relations(ddl: Ddl, node: Node) -> list[Relation]:
+    """The relations that a DROP names, and that are there."""
+    names = [strings(item["List"]["items"]) for item in node["objects"]]
+    found = [_find(ddl, name, node["removeType"], missing_ok=bool(node.get("missing_ok"))) for name in names]
+    return [relation for relation in found if relation is not None]
+
+
+def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
+    """The indexes that DROP INDEX names. Raises: 42704, 42809, and 42501 before any table is locked."""
+    found = [index for index in _relations(ddl, node) if isinstance(index, IndexRelation)]
+    access = ddl.ctx.access
+    for index in found:
+        if access is not None and not access.owns(index.table):
+            raise QueryError(f"must be owner of index {index.name}", "42501")
+    return found
+
+
+def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relation | None:
+    schema, name = split_name(ddl, names)
+    word = WORDS[kind]
+    if schema is not None and ddl.catalog.schema_by_name(schema) is None and schema != "pg_temp":
+        if not missing_ok:
+            raise QueryError(f'schema "{schema}" does not exist', "3F000")
+        ddl.notice(f'schema "{schema}" does not exist, skipping')
+        return None
+    found = ddl.catalog.relation(schema, name, ddl.search_path)
+    if found is None:
+        text = f'{word} "{shown(schema, name)}" does not exist'
+        if not missing_ok:
+            raise QueryError(text, "42704" if kind == "OBJECT_INDEX" else "42P01")
+        ddl.notice(text + ", skipping")
+        return None
+    if isinstance(found, VirtualTable):
+        raise system_catalog(found)
+    if not is_of_kind(found, kind):
+        raise _wrong_kind(found, word)
+    return found
+
+
+def _wrong_kind(found: Relation, wanted: str) -> QueryError:
+    error = refuse_kind(found, wanted)
+    actual = "index" if isinstance(found, IndexRelation) else type(found).__name__.lower()
+    if isinstance(found, Table) and found.query is not None:
+        actual = "materialized view"
+    error.hint = f"Use DROP {actual.upper()} to remove {'an' if actual == 'index' else 'a'} {actual}."
+    return error
+
+
+def _required(ddl: Ddl, sequence: Sequence) -> QueryError:
+    assert sequence.owned_by is not None, "an identity sequence has a column"
+    table = ddl.catalog.table_by_id(sequence.owned_by[0])
+    assert table is not None, "an owned sequence goes with its table"
+    column = next(c for c in table.columns if c.id == sequence.owned_by[1])
+    place = f"column {column.name} of {describe(ddl, table)}"
+    return QueryError(
+        f"cannot drop sequence {visible_name(ddl, sequence)} because {place} requires it",
+        "2BP01",
+        hint=f"You can drop {place} instead.",
+    )
+
+
+async def _drop_schemas(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
+    plan = DropPlan()
+    for item in node["objects"]:
+        name = item["String"]["sval"]
+        schema = ddl.catalog.schema_by_name(name)
+        if schema is None:
+            if not missing_ok:
+                raise QueryError(f'schema "{name}" does not exist', "3F000")
+            ddl.notice(f'schema "{name}" does not exist, skipping')
+            continue
+        if name in SYSTEM_SCHEMAS:
+            raise QueryError(f"cannot drop schema {name} because it is required by the database system", "2BP01")
+        plan.schemas[schema.id] = schema
+    names = [f"schema {schema.name}" for schema in plan.schemas.values()]
+    what = names[0] if len(names) == 1 else "desired object(s)"
+    await carry_out(ddl, plan, what, cascade=cascade)
+
+
+async def _drop_types(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
+    plan = DropPlan()
+    for item in node["objects"]:
+        domain = node["removeType"] == "OBJECT_DOMAIN"
+        found = dropped_type(ddl, item["TypeName"], domain=domain, missing_ok=missing_ok)
+        if found is not None:
+            plan.types[found.id] = found
+    names = [describe(ddl, found) for found in plan.types.values()]
+    what = names[0] if len(names) == 1 else "desired object(s)"
+    await carry_out(ddl, plan, what, cascade=cascade)
+
+
+async def _drop_extensions(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
+    plan = DropPlan()
+    for item in node["objects"]:
+        found = dropped_extension(ddl, item["String"]["sval"], missing_ok=missing_ok)
+        if found is not None:
+            plan.extensions[found.id] = found
+            plan.relations |= {view.id: view for view in ddl.catalog.views() if view.extension == found.name}
+    names = [f"extension {found.name}" for found in plan.extensions.values()]
+    await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
+
+
+async def _drop_routines(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing_ok: bool) -> None:
+    plan = DropPlan()
+    for item in node["objects"]:
+        routine = None
+        with skipping(ddl, node):
+            routine = find_routine(ddl, item["ObjectWithArgs"], kind, missing_ok=missing_ok)
+        if routine is not None and routine.kind == "a" and kind == "OBJECT_FUNCTION":
+            hint = "Use DROP AGGREGATE to drop aggregate functions."
+            raise QueryError(f'"{routine.name}" is an aggregate function', "42809", hint=hint)
+        if routine is not None:
+            plan.routines[routine.id] = routine
+    names = [describe(ddl, routine) for routine in plan.routines.values()]
+    what = names[0] if len(names) == 1 else "desired object(s)"
+    await carry_out(ddl, plan, what, cascade=cascade)
+
+
+async def _drop_named(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing_ok: bool) -> None:
+    plan = DropPlan()
+    for item in node["objects"]:
+        found = dropped_object(ddl, strings(item["List"]["items"]), NAMED[kind], missing_ok=missing_ok)
+        if found is not None:
+            plan.objects[found.id] = found
+    names = [describe(ddl, found) for found in plan.objects.values()]
+    await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
+
+
+async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
+    """Lock, expand, report and remove. Raises: 2BP01 under RESTRICT when something else depends on it."""
+    if ddl.ctx.access is not None:
+        named = (plan.relations, plan.schemas, plan.routines, plan.types, plan.extensions, plan.objects)
+        for found in chain.from_iterable(some.values() for some in named):
+            ownership.check_dropped(ddl.ctx.access, found)
+    with ddl.permitted():  # what depends on them goes, whoever's it is
+        await _carry_out(ddl, plan, what, cascade=cascade)
+
+
+async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
+    for schema in list(plan.schemas.values()):
+        plan.schemas[schema.id] = await ddl.hold(schema, TableLockMode.ACCESS_EXCLUSIVE)
+    for routine in list(plan.routines.values()):
+        plan.routines[routine.id] = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)
+    for relation in list(plan.relations.values()):
+        plan.relations[relation.id] = await ddl.lock_exclusively(relation)
+    for named in list(plan.types.values()):
+        plan.types[named.id] = await ddl.lock_type(named, TableLockMode.ACCESS_EXCLUSIVE)
+    for extension in list(plan.extensions.values()):
+        plan.extensions[extension.id] = await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE)
+    for known in list(plan.objects.values()):
+        plan.objects[known.id] = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
+    Dependents(ddl, plan).expand()
+    expanded = ddl.catalog
+    plan.objects |= {found.id: found for found in statistics_of(ddl.catalog, plan.relations)}
+    settle(ddl, plan, what, cascade=cascade)
+    affected: dict[int, StoredRelation] = {t.id: t for t, _ in plan.foreign_keys.values()}
+    affected |= {table.id: table for table in plan.checks.values()}
+    affected |= {table.id: table for table, _ in plan.indexes.values()}
+    affected |= {table.id: table for table, _ in (*plan.defaults.values(), *plan.triggers.values())}
+    affected |= {table.id: table for table, _ in (*plan.columns.values(), *plan.policies.values())}
+    affected |= {relation.id: relation for relation, _ in plan.rules.values()}
+    bounds = [relation.bound for relation in plan.relations.values() if isinstance(relation, Table) and relation.bound]
+    above = [table for bound in bounds if (table := ddl.catalog.table_by_id(bound.parent)) is not None]
+    above += [table for relation in plan.relations.values() for table in _parents(ddl, relation)]
+    affected |= {table.id: table for table in above if table.id not in plan.relations}
+    for other in [*plan.relations.values(), *affected.values()]:
+        await ddl.lock_exclusively(other)
+    for gone in (*plan.types.values(), *plan.objects.values()):
+        await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
+    if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
+        raise OutdatedError
+    owners = [relation for relation in plan.relations.values() if isinstance(relation, Table)]
+    forgotten = [key for owner in owners for key in owner.foreign_keys]
+    forgotten += [key for _, key in plan.foreign_keys.values()]
+    for target in filter(None, map(ddl.catalog.table_by_id, (key.target for key in forgotten))):
+        await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # no DDL may change it beside
+    for table, column in plan.columns.values():
+        left = ddl.catalog.table_by_id(table.id)
+        if (
+            left is not None and column.type_oid in ROW_OIDS
+        ):  # their texts cannot be read once the type's table has gone
+            await remove_uses(ddl, left, column)
+    await remove(ddl, plan)
+    await drop_casts_of(ddl, list(plan.types.values()))
+    for table, column in plan.columns.values():
+        left = ddl.catalog.table_by_id(table.id)
+        if left is not None:
+            await remove_column(ddl, left, column)
+    for table, index in plan.indexes.values():
+        left = ddl.catalog.table_by_id(table.id)
+        if left is not None and index in left.indexes:
+            await remove_index(ddl, left, index)
+    await ddl.remove(*plan.types.values(), *plan.extensions.values(), *plan.objects.values())
+
+
+async def remove(ddl: Ddl, plan: DropPlan) -> None:
+    """Write the plan: what it removes, and the tables that lose a constraint or a default."""
+    changes: list[Change] = [ddl.change(r, gone=True) for r in plan.relations.values()]
+    changes += [ddl.change(schema, gone=True) for schema in plan.schemas.values()]
+    changes += [ddl.change(routine, gone=True) for routine in plan.routines.values()]
+    changes += [ddl.change(table) for table in _survivors(ddl, plan)]
+    database = ddl.catalog.database
+    kept = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
+    if kept != database.default_acls:
+        changes.append(ddl.change(replace(database, default_acls=kept)))
+    for relation in plan.relations.values():
+        await _forget_storage(ddl, relation)
+    await ddl.apply(changes)
+
+
+def _survivors(ddl: Ddl, plan: DropPlan) -> list[Table | View]:
+    """The relations that stay but change: constraints and defaults gone, targets with fewer references."""
+    changed: dict[int, Any] = {}
+
+    def left(oid: int) -> Any:
+        """A table or view as the plan leaves it; None for one that goes."""
+        return None if oid in plan.relations else changed.get(oid) or ddl.catalog.relation_by_id(oid)
+
+    for table, key in plan.foreign_keys.values():
+        current = left(table.id)
+        if current is not None:
+            kept = tuple(k for k in current.foreign_keys if k.oid != key.oid)
+            changed[table.id] = replace(current, foreign_keys=kept)
+    for oid, table in plan.checks.items():
+        current = left(table.id)
+        if current is not None:
+            changed[table.id] = replace(current, checks=tuple(c for c in current.checks if c.oid != oid))
+    for relation, column in plan.defaults.values():
+        current = left(relation.id)
+        if current is not None:
+            columns = tuple(replace(c, default=None) if c.id == column.id else c for c in current.columns)
+            changed[relation.id] = replace(current, columns=columns)
+    for relation, trigger in plan.triggers.values():
+        current = left(relation.id)
+        if current is not None:
+            triggers = tuple(t for t in current.triggers if t.oid != trigger.oid)
+            changed[relation.id] = replace(current, triggers=triggers)
+    for table, policy in plan.policies.values():
+        current = left(table.id)
+        if current is not None:
+            policies = tuple(p for p in current.policies if p.oid != policy.oid)
+            changed[table.id] = replace(current, policies=policies)
+    for relation, rule in plan.rules.values():
+        current = left(relation.id)
+        if current is not None:
+            changed[relation.id] = replace(current, rules=tuple(r for r in current.rules if r.oid != rule.oid))
+    for gone_table in plan.relations.values():
+        bound = gone_table.bound if isinstance(gone_table, Table) else None
+        parent = None if bound is None else left(bound.parent)
+        if parent is not None:
+            partitions = tuple(oid for oid in parent.partitions if oid != gone_table.id)
+            changed[parent.id] = replace(parent, partitions=partitions)
+        for above in _parents(ddl, gone_table):
+            heir = left(above.id)
+            if heir is not None and heir.inheritance is not None:
+                children = tuple(oid for oid in heir.inheritance.children if oid != gone_table.id)
+                changed[heir.id] = with_place(heir, replace(heir.inheritance, children=children))
+    gone = [key for relation in plan.relations.values() if isinstance(relation, Table) for key in relation.foreign_keys]
+    gone += [key for _, key in plan.foreign_keys.values()]
+    for oid in dict.fromkeys(key.target for key in gone):
+        target = left(oid)
+        if target is not None:
+            still = tuple(o for o in target.referenced_by if any(k.target == oid for k in _foreign_keys(left(o))))
+            if still != target.referenced_by:
+                changed[oid] = replace(target, referenced_by=still)
+    return [replace(table, version=table.version + 1) for table in changed.values()]
+
+
+def _parents(ddl: Ddl, relation: StoredRelation) -> list[Table]:
+    """The tables that a relation inherits from."""
+    place = relation.inheritance if isinstance(relation, Table) else None
+    found = map(ddl.catalog.table_by_id, () if place is None else place.parents)
+    return [parent for parent in found if parent is not None]
+
+
+def _foreign_keys(table: Table | None) -> tuple[ForeignKey, ...]:
+    return () if table is None else table.foreign_keys
+
+
+async def _forget_storage(ddl: Ddl, relation: StoredRelation) -> None:
+    """Let rows and positions be removed after the commit."""
+    if isinstance(relation, Table):
+        await refuse_in_use(ddl, relation, "DROP TABLE")
+        await ddl.mark_dropped(relation)
+    if isinstance(relation, (Table, Sequence)):
+        key = codec.sequence_key(relation.storage_id)
+        await ddl.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+        ddl.transaction.delete(key)

@@ -1,0 +1,1 @@
+"""DDL of indexes and extended statistics."""

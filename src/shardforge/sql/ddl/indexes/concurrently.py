@@ -1,0 +1,223 @@
+"""Indexes that are built and dropped while clients write to the table: the steps, each a transaction of its own.
+
+An index goes through three states, and through the same ones backwards when it is dropped:
+
+    delete_only   a change of a row removes the row's entries, and writes none
+    write_only    every change keeps the index up, and no query reads it
+    public        the index is complete, and queries read it
+
+No step takes a lock that writers wait for, so statements that know the previous state may still be running. Each step
+first waits for their transactions. Statements in two neighbouring states then leave no entry without its row.
+
+Before the index becomes public, the rows that were there get their entries, a batch at a time. A batch locks its rows
+for share, so that none changes while its entry is written. Many rows get theirs by files (`files.fill_by_files`).
+A failure on the way leaves an index that is not valid, to be dropped.
+Source: PostgreSQL 15, chapter "CREATE INDEX" (Building Indexes Concurrently); Rae et al., "Online, Asynchronous Schema
+Change in F1", section 3.2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.ids import TableId
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.by_rows import duplicate, entries_of, row_writer
+from shardforge.sql.ddl.backfill.by_workers import fill_by_files
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.create_index import define_index
+from shardforge.sql.ddl.indexes.drop_index import check_droppable, release_unique
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+
+ROWS_A_BATCH: Final = 200
+"""Their writers wait for one commit."""
+ATTEMPTS: Final = 100
+_AGAIN: Final = {"40001", "40P01"}
+BESIDE_WRITERS: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
+
+
+class IndexId(NamedTuple):
+    """Names an index from one transaction to the next."""
+
+    table_id: TableId
+    index_id: TableId
+
+
+async def locked(ddl: Ddl, which: IndexId, mode: TableLockMode = BESIDE_WRITERS) -> tuple[Table, Index] | None:
+    """The table and its index as they are once the table is locked; None if either has been dropped."""
+    known = ddl.catalog.table_by_id(which.table_id)
+    if known is None:
+        return None
+    table = await ddl.lock(known, mode)
+    return next(((table, index) for index in table.indexes if index.id == which.index_id), None)
+
+
+async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
+    with ddl.permitted():  # the statement has checked its rights before its first step
+        await ddl.put(replace(build.replace_index(table, replace(index, state=state)), version=table.version + 1))
+
+
+# ---- building ------------------------------------------------------------------------------------
+
+
+async def declare(ddl: Ddl, node: Node) -> IndexId | None:
+    """The first step of CREATE INDEX CONCURRENTLY. None: there is an index of that name, and may be."""
+    defined = await define_index(ddl, node, BESIDE_WRITERS)
+    if defined is None:
+        return None
+    table, index = defined
+    if table.partitioning is not None:
+        raise QueryError(f'cannot create index on partitioned table "{table.name}" concurrently', "0A000")
+    await _set_state(ddl, table, index, "delete_only")
+    return IndexId(table.id, index.id)
+
+
+async def start_writing(ddl: Ddl, which: IndexId) -> None:
+    """Let writers keep a declared index up. Raises: 42P01."""
+    table, index = await _after_older_writers(ddl, which)
+    if index.state == "delete_only":
+        await _set_state(ddl, table, index, "write_only")
+
+
+async def complete(ddl: Ddl, which: IndexId) -> None:
+    """Write the entries of the rows that are there, and make the index public. Raises: 23505, 42P01."""
+    table, index = await _after_older_writers(ddl, which)
+    if index.state == "delete_only":
+        raise _dropped()
+    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
+    ddl.store.progress[ddl.ctx.session_id] = progress
+    try:
+        if not await fill_by_files(ddl, table, index, progress):
+            with ddl.ctx.as_owner(table):
+                await _fill(ddl, table, index, progress)
+    finally:
+        ddl.store.progress.pop(ddl.ctx.session_id, None)
+    ddl.store.note_unseen([index.id])
+    await _set_state(ddl, table, index, "public")
+
+
+async def _after_older_writers(ddl: Ddl, which: IndexId) -> tuple[Table, Index]:
+    """The table and its index, once every writer knows the index's state."""
+    found = await locked(ddl, which)
+    if found is None:
+        raise _dropped()
+    await ddl.outlast_writers(found[0])
+    return found
+
+
+def _dropped() -> QueryError:
+    return QueryError("the index was dropped while it was built", "42P01")
+
+
+async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> None:
+    progress.rows = 0
+    rows = row_writer(ddl, table)
+    entries = next(writer for writer in rows.indexes if writer.index.id == index.id)
+    space = IndexSpace(table, table.indexes[0])
+    owns = space.owner()
+    reading = ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+    try:
+        async for chunk in reading.scan_spans(space.whole()):
+            keys = [key for key, _ in chunk if owns is None or owns(key)]
+            for start in range(0, len(keys), ROWS_A_BATCH):
+                batch = keys[start : start + ROWS_A_BATCH]
+                # A batch that waited for one row would keep the writers of its other rows waiting too.
+                for busy in await _fill_batch(ddl, rows, entries, batch, WaitPolicy.SKIP):
+                    await _fill_batch(ddl, rows, entries, [busy], WaitPolicy.BLOCK)
+                progress.rows += len(batch)
+    finally:
+        await reading.rollback()
+
+
+async def _fill_batch(
+    ddl: Ddl, rows: RowWriter, entries: IndexWriter, keys: Sequence[bytes], policy: WaitPolicy
+) -> list[bytes]:
+    """Commit `_write_entries`; once more, should a writer get in the way."""
+    attempt = 1
+    while True:
+        transaction = ddl.store.coordinator.begin(Isolation.READ_COMMITTED)
+        try:
+            skipped = await _write_entries(ddl, transaction, (rows, entries), keys, policy)
+            await transaction.commit()
+        except DatabaseError as error:
+            await transaction.rollback()
+            if error.sqlstate not in _AGAIN or attempt == ATTEMPTS:
+                raise
+            attempt += 1
+        except BaseException:
+            await transaction.rollback()
+            raise
+        else:
+            return skipped
+
+
+async def _write_entries(
+    ddl: Ddl,
+    transaction: Transaction,
+    writers: tuple[RowWriter, IndexWriter],
+    keys: Sequence[bytes],
+    policy: WaitPolicy,
+) -> list[bytes]:
+    """Write the entries of the rows under `keys`, as they are now. Returns the keys that were skipped as locked."""
+    rows, entries = writers
+    unique: dict[bytes, tuple[bytes, Sequence[object]]] = {}
+    skipped = []
+    context = ddl.ctx.execution
+    for lock in await transaction.lock(keys, LockStrength.SHARE, policy):
+        if not lock.granted:
+            skipped.append(lock.key)
+        elif lock.value is not None:  # else it was deleted meanwhile
+            row = rows.decode(lock.value)
+            for found in entries.entries(row, context):
+                if not found.unique:
+                    transaction.put(found.key, lock.key, blind=True)
+                    continue
+                values = entries.values(row, context)
+                if found.key in unique:
+                    raise duplicate(ddl, rows.table, entries.index, values)
+                unique[found.key] = (lock.key, values)
+    for entry in await transaction.lock(sorted(unique), LockStrength.UPDATE, policy):
+        row_key, values = unique[entry.key]
+        if not entry.granted:
+            skipped.append(row_key)
+        elif entry.value is None:
+            transaction.put(entry.key, row_key)
+        elif entry.value != row_key:
+            raise duplicate(ddl, rows.table, entries.index, values)
+    return skipped
+
+
+# ---- dropping ------------------------------------------------------------------------------------
+
+
+async def retire(ddl: Ddl, which: IndexId) -> bool:
+    """Take an index one state further towards its removal. True: it is gone. Raises: 2BP01."""
+    found = await locked(ddl, which)
+    if found is None:
+        return True
+    table, index = found
+    if index.state == "public":
+        check_droppable(ddl, table, index)
+        await release_unique(ddl, table, index, f"index {index.name}", cascade=False)
+        await _set_state(ddl, table, index, "write_only")
+        return False
+    if index.state == "write_only":
+        await ddl.outlast(table)  # queries may still read the index
+        await _set_state(ddl, table, index, "delete_only")
+        return False
+    await ddl.outlast_writers(table)
+    entries = entries_of(table, index)
+    await ddl.mark_dropped(entries.table, entries.indexes)
+    kept = tuple(other for other in table.indexes if other.id != index.id)
+    with ddl.permitted():
+        await ddl.put(replace(table, indexes=kept, version=table.version + 1))
+    return True

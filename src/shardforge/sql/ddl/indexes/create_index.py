@@ -1,0 +1,214 @@
+"""CREATE INDEX and ALTER INDEX.
+
+The index is built while the table is locked against writes: its entries are written by the DDL's own transaction, or in
+transactions of their own when there are many (see `backfill`). CONCURRENTLY writers go on: see `concurrently`.
+Source: PostgreSQL 15, src/backend/commands/indexcmds.c (DefineIndex).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import TableId
+from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
+from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.operator_classes import OF_EXTENSIONS, class_named, default_class
+from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import build_index
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, find, find_table, schema_of, strings
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import check_collation, sort_keys_of
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.partition_keys import check_unique
+from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
+from shardforge.sql.pgdata import CORE
+from shardforge.sql.stored.chosen_names import index_names
+from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.types.registry import format_type
+
+_METHODS: Final = ("btree", "hash", "gin", "gist", "spgist", "brin")
+_SINGLE: Final = ("hash", "spgist", *NEAREST)
+"""Those whose indexes have one column."""
+_IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
+"""Those whose indexes are kept in the order of their columns, unless GIN's classes fit."""
+
+
+async def create_index(ddl: Ddl, node: Node) -> str:
+    """CREATE [UNIQUE] INDEX [IF NOT EXISTS]; CONCURRENTLY is `concurrently`'s."""
+    # PostgreSQL's is SHARE, which two may have. Here an index is part of its table's descriptor: the second one's would
+    # replace the first's.
+    defined = await define_index(ddl, node, TableLockMode.SHARE_ROW_EXCLUSIVE)
+    if defined is not None:
+        before = ddl.catalog.table_by_id(defined[0].id)
+        await build_index(ddl, *defined)
+        if before is not None and before.partitions and node["relation"].get("inh"):
+            from shardforge.sql.ddl.tables.partitions import pass_on  # which defines indexes too
+
+            await pass_on(ddl, before)
+    return "CREATE INDEX"
+
+
+async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table, Index] | None:
+    """The table, locked in `mode`, with the new index, and that one; None: there is one of the name already."""
+    found = find(ddl, node["relation"])
+    if isinstance(found, View):
+        raise QueryError(
+            f'cannot create index on relation "{found.name}"',
+            "42809",
+            detail="This operation is not supported for views.",
+        )
+    table = find_table(ddl, node["relation"])
+    assert table is not None, "a missing table is an error here"
+    table = await ddl.lock(table, mode)
+    await refuse_in_use(ddl, table, "CREATE INDEX", with_partitions=True)
+    if node.get("accessMethod") == "rtree":
+        ddl.notice('substituting access method "gist" for obsolete method "rtree"')
+        node = {**node, "accessMethod": "gist"}
+    check_method(ddl, node)
+    options = read_options(node.get("options", []), index=True)
+    schema = schema_of(ddl, table)
+    if "idxname" in node:
+        name = checked_name(node["idxname"])
+        if ddl.catalog.relation_in(schema, name) is not None:
+            if not node.get("if_not_exists"):
+                raise QueryError(f'relation "{name}" already exists', "42P07")
+            ddl.notice(f'relation "{name}" already exists, skipping', "42P07")
+            return None
+    else:
+        name = ""
+    method = node.get("accessMethod", "btree")
+    parts = tuple(index_part(ddl, table, item["IndexElem"], method) for item in node["indexParams"])
+    include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
+    if not name:
+        name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
+    if node.get("unique") and any(_is_loose_expression(table, part) for part in parts):
+        raise unsupported("a unique index over an expression with a nondeterministic collation")
+    predicate = node.get("whereClause")
+    oid = TableId(await ddl.new_oid())
+    index = Index(
+        id=oid,
+        name=name,
+        number=oid,
+        columns=parts,
+        unique=bool(node.get("unique")),
+        predicate=None if predicate is None else expressions.predicate(ddl, table, predicate),
+        include=include,
+        method=method,
+        options=kept(options),
+        nulls_not_distinct=bool(node.get("nulls_not_distinct")),
+    )
+    check_unique(table, index)
+    if method in _IN_ORDER:
+        check_kept(index)
+    return build.with_index(table, index), index
+
+
+def _is_loose_expression(table: Table, part: IndexColumn) -> bool:
+    return part.expression is not None and is_loose(part.collation or collation_below(table, part))
+
+
+def check_kept(index: Index) -> None:
+    """0A000 unless all columns can be kept in one way: by the terms of their values, or in order."""
+    for part in index.columns:
+        if not index.inverted:
+            build.require_order(part.type_oid, index.method)
+        elif not replace(index, columns=(part,)).inverted:
+            raise unsupported("a GiST index over columns of such different kinds")
+
+
+def check_method(ddl: Ddl, node: Node) -> None:
+    """Raises: 42704 for an access method that there is not, 0A000 for what one cannot do."""
+    method = node.get("accessMethod", "btree")
+    source = OF_EXTENSIONS.get(method)
+    if method not in _METHODS and (source is None or ddl.catalog.extensions.named(source) is None):
+        raise QueryError(f'access method "{method}" does not exist', "42704")
+    if method != "btree" and node.get("unique"):
+        raise QueryError(f'access method "{method}" does not support unique indexes', "0A000")
+    if method not in ("btree", "gist", "spgist") and node.get("indexIncludingParams"):
+        raise QueryError(f'access method "{method}" does not support included columns', "0A000")
+    if method in _SINGLE and len(node["indexParams"]) > 1:
+        raise QueryError(f'access method "{method}" does not support multicolumn indexes', "0A000")
+
+
+def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
+    """A column of an index, from an IndexElem."""
+    descending = node.get("ordering") == "SORTBY_DESC"
+    nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
+    nulls_first = descending if nulls == "SORTBY_NULLS_DEFAULT" else nulls == "SORTBY_NULLS_FIRST"
+    expression = None
+    while "CollateClause" in node.get("expr", ()):  # at the top of an expression, it is that of the index column
+        clause = node["expr"]["CollateClause"]
+        node = {"collation": clause["collname"], **node, "expr": clause["arg"]}
+    if "name" in node:
+        column = build.column_named(table, node["name"])
+        if column is None:
+            if node["name"] in build.SYSTEM_COLUMNS:
+                raise QueryError("index creation on system columns is not supported", "0A000")
+            raise QueryError(f'column "{node["name"]}" does not exist', "42703")
+        column_id, type_oid = column.id, column.type_oid
+    else:
+        column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
+    sources = CORE | {extension.name for extension in ddl.catalog.extensions}
+    if method not in ("btree", "hash"):
+        _check_unordered(method, node, type_oid, sources)
+    else:
+        build.require_order(type_oid, method)
+    part = IndexColumn(column_id, expression, type_oid, descending, nulls_first)
+    if "collation" in node:
+        wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
+        part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
+    if method in ("btree", "hash") and expression is None:
+        part = replace(part, sort_keys=sort_keys_of(part.collation or collation_below(table, part)))
+    if "opclass" in node:
+        check_class_options(node.get("opclassopts", []))
+        named = class_named(method, strings(node["opclass"])[-1], type_oid, sources)
+        part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)
+    return part
+
+
+def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[str]) -> None:
+    """42704 when the method has no class for the type, 0A000 for an order, which GIN, GiST and BRIN have not."""
+    if node.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT":
+        raise QueryError(f'access method "{method}" does not support ASC/DESC options', "0A000")
+    if node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
+        raise QueryError(f'access method "{method}" does not support NULLS FIRST/LAST options', "0A000")
+    if "opclass" not in node:
+        require_class(method, type_oid, sources)
+
+
+def require_class(method: str, type_oid: int, sources: frozenset[str]) -> None:
+    """42704 when the method has no default class for the type."""
+    if default_class(method, type_oid, sources) is None:
+        raise QueryError(
+            f'data type {format_type(type_oid, None)} has no default operator class for access method "{method}"',
+            "42704",
+            hint="You must specify an operator class for the index or define a default operator class for the"
+            " data type.",
+        )
+
+
+def included(table: Table, node: Node) -> int:
+    """The column of an IndexElem of INCLUDE."""
+    if "name" not in node:
+        raise QueryError("expressions are not supported in included columns", "0A000")
+    column = build.column_named(table, node["name"])
+    if column is None:
+        raise QueryError(f'column "{node["name"]}" does not exist', "42703")
+    return column.id
+
+
+async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
+    """ALTER INDEX RENAME: a constraint's index and the constraint are one object here."""
+    table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    ddl.ensure_free(schema_of(ddl, table), name)
+    if found.index.constraint and name in build.constraint_names(table):
+        raise build.duplicate_constraint(name, table.name)
+    indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)
+    await ddl.put(replace(table, indexes=indexes, version=table.version + 1))

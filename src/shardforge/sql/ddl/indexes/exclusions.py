@@ -1,0 +1,146 @@
+"""EXCLUDE: an index with an operator for each column. Its rows are compared by `execute.constraints.exclusions`.
+
+Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ComputeIndexAttrs), src/backend/executor/execIndexing.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping, Sequence
+from typing import Any, Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import TableId
+from shardforge.keys import is_shape
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import breathe, each
+from shardforge.sql.bind.expressions.resolution import resolve_operator
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import build_index, index_writer, scan_rows
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes.create_index import check_kept, check_method, included, index_part
+from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import ExclusionDefinition
+from shardforge.sql.ddl.tables.partition_keys import no_exclusions
+from shardforge.sql.ddl.tables.storage_options import kept, read_options
+from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
+from shardforge.sql.pgdata import OperatorRow
+from shardforge.sql.stored.chosen_names import index_names
+from shardforge.sql.types.registry import format_type
+from shardforge.sql.virtual.indexes import families
+from shardforge.storedtypes import range_of, subtype_of
+
+_OF_RANGES: Final = ("=", "&&", "-|-")
+_OF_SHAPES: Final = ("~=", "&&")
+_OF_OTHERS: Final = ("=", "<>", "&&")
+
+
+async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
+    """The table with the constraint's index. Raises: 42710, 42P07, 42809, and what CREATE INDEX raises."""
+    if table.partitioning is not None:
+        raise no_exclusions()
+    method = wanted.method
+    elements = [element for element, _ in wanted.elements]
+    check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})
+    parts = tuple(index_part(ddl, table, element, method) for element in elements)
+    if any(part.sort_keys for part in parts):
+        raise unsupported("an exclusion constraint over a column with a nondeterministic collation")
+    operators = tuple(
+        _operator(ddl, part, names, method) for part, (_, names) in zip(parts, wanted.elements, strict=True)
+    )
+    schema = schema_of(ddl, table)
+    taken = [index.name for index in table.indexes] + [table.name]
+    if wanted.name is not None:
+        if wanted.name in build.constraint_names(table):
+            raise build.duplicate_constraint(wanted.name, table.name)
+        if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
+            raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
+    include = tuple(included(table, item["IndexElem"]) for item in wanted.include)
+    oid = TableId(await ddl.new_oid())
+    index = Index(
+        id=oid,
+        name=wanted.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl", include), taken),
+        number=oid,
+        columns=parts,
+        predicate=None if wanted.predicate is None else expressions.predicate(ddl, table, wanted.predicate),
+        constraint=True,
+        constraint_oid=await ddl.new_oid(),
+        include=include,
+        method=method,
+        options=kept(read_options(wanted.options, index=True)),
+        deferrable=wanted.deferrable,
+        initially_deferred=wanted.initially_deferred,
+        exclusion=operators,
+    )
+    if method in ("gist", "spgist"):
+        check_kept(index)
+    return build.with_index(table, index)
+
+
+def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
+    """The operator of a column. Raises: 42883, 42809."""
+    found = resolve_operator(names[-1], part.type_oid, part.type_oid)
+    shown = format_type(part.type_oid, None)
+    if not isinstance(found, OperatorRow):
+        raise QueryError(f"operator does not exist: {shown} {names[-1]} {shown}", "42883")
+    name = f"{found.oprname}({format_type(found.oprleft, None)},{format_type(found.oprright, None)})"
+    if found.oprcom != found.oid:
+        detail = "Only commutative operators can be used in exclusion constraints."
+        raise QueryError(f"operator {name} is not commutative", "42809", detail=detail)
+    if found.oprname not in (("=",) if method in ("btree", "hash") else _members(part.type_oid)):
+        used = class_of(method, part)
+        assert used is not None, "an index column has a class"
+        family = next(row["opfname"] for row in families(ddl.catalog) if row["oid"] == used.opcfamily)
+        raise QueryError(
+            f'operator {name} is not a member of operator family "{family}"',
+            "42809",
+            detail="The exclusion operator must be related to the index operator class for the constraint.",
+        )
+    return found.oid
+
+
+def _members(type_oid: int) -> tuple[str, ...]:
+    """The commutative operators that GiST's classes for a type have."""
+    if subtype_of(type_oid) or range_of(type_oid):
+        return _OF_RANGES
+    return _OF_SHAPES if is_shape(type_oid) else _OF_OTHERS
+
+
+async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
+    """ADD EXCLUDE, verified over the rows."""
+    table = await with_exclusion(ddl, table, wanted)
+    index = table.indexes[-1]
+    table = await build_index(ddl, table, index)
+    with ddl.ctx.as_owner(table):
+        await _verify(ddl, table, index)
+    return table
+
+
+async def _verify(ddl: Ddl, table: Table, index: Index) -> None:
+    """Raises: 23P01 when two rows exclude each other."""
+    entries = index_writer(ddl, table, index)
+    comparison, guard = Comparison(entries), IndexSpace(table, guard_of(index))
+    places, context = equal_places(index), ddl.ctx.execution
+    groups: MutableMapping[bytes, list[Sequence[Any]]] = {}
+    async for chunk in scan_rows(ddl, table):
+        for _, row in chunk:
+            values = entries.values(row, context)
+            if None not in values and entries.entries(row, context):
+                key = guard.unique_key([values[place] for place in places], entries.shard(row))
+                groups.setdefault(key, []).append(values)
+        groups = roomy(groups)
+    for rows in each(groups.values()):
+        for one, other in comparison.candidates(rows):
+            breathe()
+            if comparison.exclude(one, other, context):
+                raise QueryError(
+                    f'could not create exclusion constraint "{index.name}"',
+                    "23P01",
+                    detail=conflict_detail(table, index, one, other, ddl.ctx.settings, "conflicts with key"),
+                    schema=schema_of(ddl, table).name,
+                    table=table.name,
+                    constraint=index.name,
+                )

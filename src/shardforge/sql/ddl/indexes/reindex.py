@@ -1,0 +1,225 @@
+"""REINDEX: the entries of an index are written anew under another number, and the old ones are removed.
+
+Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, or one
+that is suspected to be wrong. The rows themselves are the primary key's index; they have nothing to be made from.
+With CONCURRENTLY a twin is built beside the old index. The two then exchange their entries, and the twin is dropped.
+Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, TransactionError
+from shardforge.ids import TableId
+from shardforge.sql.bind.partitions import partitions_of, with_partitions
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
+from shardforge.sql.ddl.names import find, is_on, missing, schema_of
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
+from shardforge.sql.functions.strings.collators import LOOSE, index_keys
+from shardforge.sql.stored.chosen_names import object_names
+
+_WORDS: Final = {
+    "REINDEX_OBJECT_INDEX": "REINDEX INDEX",
+    "REINDEX_OBJECT_TABLE": "REINDEX TABLE",
+    "REINDEX_OBJECT_SCHEMA": "REINDEX SCHEMA",
+    "REINDEX_OBJECT_SYSTEM": "REINDEX SYSTEM",
+    "REINDEX_OBJECT_DATABASE": "REINDEX DATABASE",
+}
+_ONE_RELATION: Final = ("REINDEX_OBJECT_INDEX", "REINDEX_OBJECT_TABLE")
+_OPTIONS: Final = ("concurrently", "verbose", "tablespace")
+
+
+class Plan(NamedTuple):
+    """What a REINDEX has to do."""
+
+    rebuilds: list[IndexId]
+    apart: str
+    """Why each index needs a transaction of its own: the statement that says so; empty: it does not."""
+    concurrently: bool
+    verbose: bool
+
+
+def plan(ddl: Ddl, node: Node) -> Plan:
+    """Which indexes a statement means. Raises: 42P01, 42809, 42501, 0A000."""
+    options = _options(node)
+    concurrently = "concurrently" in options
+    kind = node["kind"]
+    if concurrently and kind == "REINDEX_OBJECT_SYSTEM":
+        raise _of_catalogs()
+    if kind in _ONE_RELATION:
+        found = find(ddl, node["relation"])
+        if found is None:
+            raise missing(ddl, node["relation"])
+        if kind == "REINDEX_OBJECT_INDEX":
+            if not isinstance(found, IndexRelation):
+                raise QueryError(f'"{found.name}" is not an index', "42809")
+            rebuilds = list(_with_parts(ddl, found.table, found.index))
+            partitioned = found.table.partitioning is not None
+        else:
+            if not isinstance(found, (Table, VirtualTable)):
+                raise QueryError(f'"{found.name}" is not a table or materialized view', "42809")
+            if concurrently and isinstance(found, VirtualTable):
+                raise _of_catalogs()
+            tables = list(with_partitions(ddl.catalog, found)) if isinstance(found, Table) else []
+            rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
+            partitioned = len(tables) > 1
+        apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind] if partitioned else ""
+    else:
+        apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind]
+        tables = [] if kind == "REINDEX_OBJECT_SYSTEM" else list(_owned_tables(ddl, node))
+        rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
+    return Plan(rebuilds, apart, concurrently, "verbose" in options)
+
+
+def _of_catalogs() -> QueryError:
+    return QueryError("cannot reindex system catalogs concurrently", "0A000")
+
+
+def _options(node: Node) -> set[str]:
+    found = set()
+    for item in node.get("params", []):
+        option = item["DefElem"]
+        name, value = option["defname"], option.get("arg", {})
+        if name not in _OPTIONS:
+            raise QueryError(f'unrecognized REINDEX option "{name}"', "42601")
+        text = value.get("String", {}).get("sval", "true")
+        if name == "tablespace" and text != "pg_default":
+            raise QueryError(f'tablespace "{text}" does not exist', "42704")
+        if is_on(option):
+            found.add(name)
+    return found
+
+
+def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
+    """Those of a schema or of the database that the user may treat so."""
+    database, access = ddl.catalog.database, ddl.ctx.access
+    if node["kind"] == "REINDEX_OBJECT_SCHEMA":
+        schema = ddl.catalog.schema_for_lookup(node["name"], ddl.search_path)
+        if access is not None:
+            access.require_owner(schema)
+    else:
+        schema = None
+        if node.get("name", database.name) != database.name:
+            raise QueryError("can only reindex the currently open database", "0A000")
+        if access is not None:
+            access.require_owner(database)
+    for table in [relation for relation in ddl.catalog.relations() if isinstance(relation, Table)]:
+        inside = schema is None or table.schema_id == schema.id
+        if inside and (access is None or access.owns(table) or access.owns(database)):
+            yield table
+
+
+def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
+    for table in tables:
+        for index in table.indexes[1:] if table.partitioning is None else ():
+            if concurrently and index.state != "public":  # else each failed attempt would double its leftovers
+                name = f"{schema_of(ddl, table).name}.{index.name}"
+                ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
+            else:
+                yield IndexId(table.id, index.id)
+
+
+def _with_parts(ddl: Ddl, table: Table, index: Index) -> Iterator[IndexId]:
+    """An index, or those of the partitions that are its parts."""
+    if table.partitioning is None:
+        if not index.primary:
+            yield IndexId(table.id, index.id)
+        return
+    for part in partitions_of(ddl.catalog, table):
+        for below in part.indexes:
+            if below.parent == index.id:
+                yield from _with_parts(ddl, part, below)
+
+
+async def reindex(ddl: Ddl, node: Node) -> str:
+    """A REINDEX that fits the transaction it stands in; others are `session.concurrently`'s. Raises: 25001."""
+    found = plan(ddl, node)
+    if found.apart:
+        raise TransactionError(f"{found.apart} cannot run inside a transaction block", "25001")
+    for one in found.rebuilds:
+        await rebuild(ddl, one, verbose=found.verbose)
+    return "REINDEX"
+
+
+def _renewed(index: Index) -> tuple[IndexColumn, ...]:
+    """The columns of an index, with sort keys by the rules that this system has now."""
+    return tuple(
+        replace(part, sort_keys=index_keys(part.sort_keys[part.sort_keys.index(LOOSE) :])) if part.sort_keys else part
+        for part in index.columns
+    )
+
+
+async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
+    """Write the index anew, while nobody reads or writes the table. Raises: 23505."""
+    found = await locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
+    if found is None:
+        return
+    table, old = found
+    await refuse_in_use(ddl, table, "REINDEX TABLE")
+    new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=_renewed(old))
+    entries = entries_of(table, old)
+    await ddl.mark_dropped(entries.table, entries.indexes)
+    with ddl.permitted():  # the owner of the database or schema may do it too
+        await build_index(ddl, replace_index(table, new), new)
+    _tell(ddl, old, verbose=verbose)
+
+
+async def declare_twin(ddl: Ddl, one: IndexId) -> IndexId | None:
+    """Add an index like the old one, in its first state; None if the old one is gone."""
+    found = await locked(ddl, one)
+    if found is None:
+        return None
+    table, old = found
+    oid = TableId(await ddl.new_oid())
+    twin = replace(
+        old,
+        id=oid,
+        number=oid,
+        columns=_renewed(old),
+        name=_twin_name(ddl, table, old, "ccnew"),
+        state="delete_only",
+        constraint=False,
+        declared_primary=False,
+        parent=0,
+        comment=None,
+        replica_identity=False,
+        clustered=False,
+    )
+    with ddl.permitted():
+        await ddl.put(replace(with_index(table, twin), version=table.version + 1))
+    return IndexId(table.id, oid)
+
+
+async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
+    """Give the old index the entries of its twin. The twin keeps the old entries up while queries may read them."""
+    found, built = await locked(ddl, one), await locked(ddl, twin_id)
+    if found is None or built is None or built[1].state != "public":
+        return
+    (table, old), (_, twin) = found, built
+    new = replace(old, number=twin.number, state="public", columns=twin.columns)
+    state = "write_only" if old.state == "public" else old.state
+    left = replace(twin, number=old.number, state=state, columns=old.columns, name=_twin_name(ddl, table, old, "ccold"))
+    ddl.store.note_unseen([old.id])
+    with ddl.permitted():
+        await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
+    _tell(ddl, old, verbose=verbose)
+
+
+def _twin_name(ddl: Ddl, table: Table, index: Index, suffix: str) -> str:
+    return ddl.free_name(schema_of(ddl, table), object_names(index.name, None, suffix))
+
+
+def _tell(ddl: Ddl, index: Index, *, verbose: bool) -> None:
+    if verbose:
+        ddl.ctx.notice("INFO", "00000", f'index "{index.name}" was reindexed')

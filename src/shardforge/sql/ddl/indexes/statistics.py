@@ -1,0 +1,211 @@
+"""CREATE and ALTER STATISTICS.
+
+Such objects are kept, shown and dumped. Plans do without them: the planner counts what it needs in the rows themselves.
+Source: PostgreSQL 15, src/backend/commands/statscmds.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.keys import can_be_key
+from shardforge.sql.bind import tree
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.named_objects import altered_object, creation_place, dropped_object
+from shardforge.sql.ddl.names import checked_name, find, missing, schema_of, strings
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.stored.chosen_names import object_names
+from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.types.registry import format_type
+
+_KINDS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
+_OF_EXPRESSIONS: Final = "e"
+_COLUMNS_MAX: Final = 8
+_TARGET_MAX: Final = 10_000
+
+
+async def create_statistics(ddl: Ddl, node: Node) -> str:
+    """CREATE STATISTICS."""
+    if len(node["relations"]) > 1 or "RangeVar" not in node["relations"][0]:
+        raise QueryError("only a single relation is allowed in CREATE STATISTICS", "0A000")
+    table = await _table(ddl, node["relations"][0]["RangeVar"])
+    columns, texts = _parts(ddl, table, [item["StatsElem"] for item in node["exprs"]])
+    names = strings(node["defnames"]) if "defnames" in node else _chosen_name(ddl, table, columns, len(texts))
+    schema, name = creation_place(ddl, names)
+    if ddl.catalog.objects.named(ExtendedStatistics, schema.id, name) is not None:
+        message = f'statistics object "{name}" already exists'
+        if not node.get("if_not_exists"):
+            raise QueryError(message, "42710")
+        ddl.notice(f"{message}, skipping", "42710")
+        return "CREATE STATISTICS"
+    await ddl.put(
+        ExtendedStatistics(
+            await ddl.new_oid(),
+            checked_name(name),
+            schema.id,
+            table.id,
+            tuple(sorted(columns)),
+            tuple(texts),
+            _kinds(strings(node.get("stat_types", [])), columns, texts),
+            owner=ddl.owner,
+        )
+    )
+    return "CREATE STATISTICS"
+
+
+def _chosen_name(ddl: Ddl, table: Table, columns: Iterable[int], expressions: int) -> list[str]:
+    """Schema and name of statistics that were given none, as PostgreSQL 16 chooses them."""
+    names = {column.id: column.name for column in table.columns}
+    labels = [names[column] for column in columns] + ["expr"] * expressions
+    schema = schema_of(ddl, table)
+    return [schema.name, _free_name(ddl, schema.id, object_names(table.name, "_".join(labels), "stat"))]
+
+
+async def _table(ddl: Ddl, node: Node) -> Table:
+    found = find(ddl, node)
+    if found is None:
+        raise missing(ddl, node)
+    if not isinstance(found, Table):
+        kind = type(found).__name__.lower()
+        raise QueryError(
+            f'cannot define statistics for relation "{found.name}"',
+            "42809",
+            detail=f"This operation is not supported for {kind.replace('index', 'indexe')}s.",
+        )
+    if found.temporary_session:
+        raise unsupported("CREATE STATISTICS for a temporary table")
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
+    return await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+
+
+def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[str]]:
+    """The columns and the expressions. Raises: 42703, 42701, 0A000, 54011."""
+    if len(items) > _COLUMNS_MAX:
+        raise QueryError(f"cannot have more than {_COLUMNS_MAX} columns in statistics", "54011")
+    columns: list[int] = []
+    texts: list[str] = []
+    for item in items:
+        if "name" in item:
+            columns.append(_column(table, item["name"]).id)
+            continue
+        text, found = expressions.counted(ddl, table, item["expr"])
+        if isinstance(found, tree.ColumnRef):
+            (column,) = columns_of(found)
+            columns.append(_column(table, next(c.name for c in table.columns if c.id == column)).id)
+            continue
+        if not can_be_key(found.type):
+            shown = format_type(found.type)
+            message = "expression cannot be used in multivariate statistics because its type"
+            raise QueryError(f"{message} {shown} has no default btree operator class", "0A000")
+        texts.append(text)
+    for some, what in ((columns, "column name"), (texts, "expression")):
+        if len(set(some)) < len(some):
+            raise QueryError(f"duplicate {what} in statistics definition", "42701")
+    return columns, texts
+
+
+def _column(table: Table, name: str) -> Column:
+    column = build.column_named(table, name)
+    if column is None:
+        if name in build.SYSTEM_COLUMNS:
+            raise QueryError("statistics creation on system columns is not supported", "0A000")
+        raise QueryError(f'column "{name}" does not exist', "42703")
+    if not can_be_key(column.type_oid):
+        why = f"its type {format_type(column.type_oid)} has no default btree operator class"
+        raise QueryError(f'column "{name}" cannot be used in statistics because {why}', "0A000")
+    return column
+
+
+def _kinds(given: list[str], columns: list[int], texts: list[str]) -> str:
+    """The letters of stxkind. Raises: 42601, 42P17, 0A000."""
+    if len(texts) == 1 and not columns:
+        if given:
+            message = "when building statistics on a single expression, statistics kinds may not be specified"
+            raise QueryError(message, "0A000")
+        return _OF_EXPRESSIONS
+    for kind in given:
+        if kind not in _KINDS:
+            raise QueryError(f'unrecognized statistics kind "{kind}"', "42601")
+    if len(columns) + len(texts) < 2:
+        raise QueryError("extended statistics require at least 2 columns", "42P17")
+    chosen = "".join(letter for kind, letter in _KINDS.items() if not given or kind in given)
+    return chosen + (_OF_EXPRESSIONS if texts else "")
+
+
+async def set_target(ddl: Ddl, node: Node) -> str:
+    """ALTER STATISTICS ... SET STATISTICS."""
+    names, target = strings(node["defnames"]), node["stxstattarget"].get("Integer", {}).get("ival", 0)
+    if target < -1:
+        raise QueryError(f"statistics target {target} is too low", "22023")
+    if target > _TARGET_MAX:
+        ddl.ctx.notice("WARNING", "22023", f"lowering statistics target to {_TARGET_MAX}")
+        target = _TARGET_MAX
+    if not node.get("missing_ok") or dropped_object(ddl, names, ExtendedStatistics, missing_ok=True) is not None:
+        found = await altered_object(ddl, names, ExtendedStatistics)
+        await ddl.put(replace(found, target=target, version=found.version + 1))
+    return "ALTER STATISTICS"
+
+
+# ---- with their tables ---------------------------------------------------------------------------
+
+
+def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator[ExtendedStatistics]:
+    """Those of some tables, in the order in which they were made."""
+    for found in sorted(catalog.objects, key=lambda known: known.id):
+        if isinstance(found, ExtendedStatistics) and found.table in tables:
+            yield found
+
+
+async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
+    """Write expressions over `old`'s columns as they are over `new`'s."""
+    for found in statistics_of(ddl.catalog, (new.id,)):
+        texts = tuple(expressions.rewritten(ddl, old, new, text) for text in found.expressions)
+        if texts != found.expressions:
+            await ddl.put(replace(found, expressions=texts, version=found.version + 1))
+
+
+async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
+    """Remove those that a column of the table goes into."""
+    for found in statistics_of(ddl.catalog, (table.id,)):
+        used = {*found.columns}
+        for text in found.expressions:
+            used |= columns_of(expressions.bind(ddl, table, text))
+        if column.id in used:
+            with ddl.permitted():
+                await ddl.remove(found)
+
+
+async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bool) -> None:
+    """LIKE ... INCLUDING STATISTICS."""
+    names = {column.id: column.name for column in source.columns}
+    schema = schema_of(ddl, table)
+    for found in list(statistics_of(ddl.catalog, (source.id,))):
+        labels = [names[oid] for oid in found.columns] + ["expr"] * len(found.expressions)
+        columns = [_column(table, names[oid]).id for oid in found.columns]
+        await ddl.put(
+            replace(
+                found,
+                id=await ddl.new_oid(),
+                name=_free_name(ddl, schema.id, object_names(table.name, "_".join(labels), "stat")),
+                schema_id=schema.id,
+                table=table.id,
+                columns=tuple(sorted(columns)),
+                owner=ddl.owner,
+                version=1,
+                comment=found.comment if comments else None,
+            )
+        )
+
+
+def _free_name(ddl: Ddl, schema: int, wanted: Iterable[str]) -> str:
+    return next(name for name in wanted if ddl.catalog.objects.named(ExtendedStatistics, schema, name) is None)

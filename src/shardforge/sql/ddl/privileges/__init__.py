@@ -1,0 +1,1 @@
+"""DDL of roles, privileges, ownership and policies."""

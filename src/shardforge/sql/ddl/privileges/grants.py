@@ -1,0 +1,257 @@
+"""GRANT and REVOKE of privileges on objects and columns.
+
+Who may do everything, or is the owner, grants in the owner's name; others grant what they have WITH GRANT OPTION.
+Source: PostgreSQL 15, src/backend/catalog/aclchk.c (ExecuteGrantStmt, restrict_and_check_grant).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.query.from_items import TABLE_OID
+from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
+from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.privileges import (
+    COLUMN_RIGHTS,
+    OWNER_RIGHTS,
+    Securable,
+    denied,
+    grants_of,
+    kind_of,
+    options_of,
+    rights_of,
+)
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, missing, sql_words, strings
+from shardforge.sql.ddl.privileges.acl import Change, changed
+from shardforge.sql.ddl.routines.functions import altered_routine
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.ddl.usertypes.common import own_type_named, type_oid
+from shardforge.sql.functions.system.privileges import PRIVILEGES
+
+_LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
+KINDS: Final = {
+    "OBJECT_TABLE": "r",
+    "OBJECT_SEQUENCE": "S",
+    "OBJECT_FUNCTION": "f",
+    "OBJECT_PROCEDURE": "f",
+    "OBJECT_ROUTINE": "f",
+    "OBJECT_SCHEMA": "n",
+    "OBJECT_DATABASE": "d",
+    "OBJECT_TYPE": "T",
+    "OBJECT_DOMAIN": "T",
+}
+_WORDS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "d": "database", "T": "type"}
+
+
+async def grant(ddl: Ddl, node: Node) -> str:
+    """GRANT and REVOKE."""
+    tag = "GRANT" if node.get("is_grant") else "REVOKE"
+    kind = KINDS.get(node["objtype"])
+    if node["objtype"] == "OBJECT_LARGEOBJECT":
+        from shardforge.sql.ddl.privileges.large_objects import (
+            grant_on_large_objects,  # which reads grantees as this does
+        )
+
+        await grant_on_large_objects(ddl, node)
+        return tag
+    if kind is None:
+        return _fixed(node, tag)
+    if "grantor" in node and ddl.role(node["grantor"]).name != ddl.ctx.user:
+        raise QueryError("grantor must be current user", "0A000")
+    whole, columns = rights_named(node, kind)
+    change = change_of(ddl, node)
+    for found in list(_targets(ddl, node)):
+        await _change_one(ddl, await _locked(ddl, found), change, whole, columns)
+    return tag
+
+
+def _fixed(node: Node, tag: str) -> str:
+    """Languages, which everybody may use; there are no other objects of such kinds."""
+    if node["objtype"] == "OBJECT_LANGUAGE" and node.get("is_grant"):
+        return tag
+    raise unsupported(f"{tag} ON {sql_words(node['objtype']).replace('SERVER', 'FOREIGN SERVER')}")
+
+
+def change_of(ddl: Ddl, node: Node) -> Change:
+    """To whom, and how. Raises: 42704, 0LP01."""
+    grantees = [item["RoleSpec"] for item in node["grantees"]]
+    roles = [0 if spec["roletype"] == "ROLESPEC_PUBLIC" else ddl.role(spec).id for spec in grantees]
+    adds, option = bool(node.get("is_grant")), bool(node.get("grant_option"))
+    if adds and option and 0 in roles:
+        raise QueryError("grant options can only be granted to roles", "0LP01")
+    return Change(roles, adds, option, node.get("behavior") == "DROP_CASCADE")
+
+
+def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
+    """(letters for the whole object, letters by column). "" and {}: ALL PRIVILEGES. Raises: 0LP01."""
+    whole, columns = "", dict[str, str]()
+    for item in node.get("privileges", []):
+        part = item["AccessPriv"]
+        names = strings(part.get("cols", []))
+        word = part.get("priv_name")
+        letter = COLUMN_RIGHTS if word is None else _LETTERS.get(word, "")
+        if not letter:
+            raise QueryError(f'unrecognized privilege type "{word}"', "42601")
+        if names and kind != "r":
+            raise QueryError("column privileges are only valid for relations", "0LP01")
+        if names and not set(letter) <= set(COLUMN_RIGHTS):
+            raise QueryError(f"invalid privilege type {str(word).upper()} for column", "0LP01")
+        if not names and letter not in OWNER_RIGHTS[kind] and not (kind == "r" and letter == "U"):
+            raise QueryError(f"invalid privilege type {str(word).upper()} for {_WORDS[kind]}", "0LP01")
+        for name in names:
+            columns[name] = columns.get(name, "") + letter
+        whole += "" if names else letter
+    return whole, columns
+
+
+# ---- the objects ---------------------------------------------------------------------------------
+
+
+def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
+    """The objects that the statement names. Raises what there is to say of one that is missing."""
+    kind = node["objtype"]
+    if node.get("targtype") == "ACL_TARGET_ALL_IN_SCHEMA":
+        for name in strings(node["objects"]):
+            yield from _inside(ddl, ddl.catalog.schema_for_lookup(name, ddl.search_path).id, kind)
+        return
+    for item in node["objects"]:
+        if "RangeVar" in item:
+            yield _relation(ddl, item["RangeVar"], kind)
+        elif kind == "OBJECT_SCHEMA":
+            yield ddl.catalog.schema_for_lookup(item["String"]["sval"], ddl.search_path)
+        elif kind == "OBJECT_DATABASE":
+            database = ddl.catalog.database_named(item["String"]["sval"])
+            if database is None:
+                raise QueryError(f'database "{item["String"]["sval"]}" does not exist', "3D000")
+            yield database
+        elif "ObjectWithArgs" in item:
+            yield altered_routine(ddl, item["ObjectWithArgs"], kind, "GRANT or REVOKE on")
+        else:
+            yield _type(ddl, strings(item["List"]["items"]), kind)
+
+
+def _type(ddl: Ddl, names: list[str], kind: str) -> UserType:
+    found = own_type_named(ddl, names)
+    if type_oid(ddl, names) == found.id + 1:
+        hint = "Set the privileges of the element type instead."
+        raise QueryError("cannot set privileges of array types", "0LP01", hint=hint)
+    if kind == "OBJECT_DOMAIN" and not isinstance(found, Domain):
+        raise QueryError(f'"{found.name}" is not a domain', "42809")
+    return found
+
+
+def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
+    found = find(ddl, node)
+    if found is None:
+        raise missing(ddl, node)
+    if kind == "OBJECT_SEQUENCE" and not isinstance(found, Sequence):
+        raise QueryError(f'"{found.name}" is not a sequence', "42809")
+    if isinstance(found, (Table, View, Sequence)):
+        return found
+    if hasattr(found, "table"):
+        raise QueryError(f'"{found.name}" is an index', "42809")
+    raise unsupported(f'GRANT or REVOKE on the system catalog "{found.name}"')
+
+
+def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
+    catalog = ddl.catalog
+    if kind == "OBJECT_TABLE":
+        return [r for r in catalog.relations_of_schema(schema) if isinstance(r, (Table, View))]
+    if kind == "OBJECT_SEQUENCE":
+        return [r for r in catalog.relations_of_schema(schema) if isinstance(r, Sequence)]
+    routines = [known.routine for known in catalog.routines if known.routine.schema_id == schema]
+    kinds = {"OBJECT_FUNCTION": "fa", "OBJECT_PROCEDURE": "p"}.get(kind, "fap")
+    return [routine for routine in routines if routine.kind in kinds]
+
+
+# ---- one object ----------------------------------------------------------------------------------
+
+
+async def _locked(ddl: Ddl, found: Securable) -> Securable:
+    """The object as of now, with no other DDL on it until this transaction ends."""
+    mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
+    if isinstance(found, (Table, View, Sequence)):
+        return await ddl.lock(found, mode)
+    if isinstance(found, UserType):
+        return await ddl.lock_type(found, mode)
+    return await ddl.hold(found, mode)
+
+
+async def _change_one(ddl: Ddl, found: Securable, change: Change, whole: str, columns: Mapping[str, str]) -> None:
+    letters = whole or ("" if columns else OWNER_RIGHTS[kind_of(found)])
+    if isinstance(found, Sequence) and set(letters) - set(OWNER_RIGHTS["S"]):
+        ddl.ctx.notice(
+            "WARNING", "01000", f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges'
+        )
+        letters = "".join(letter for letter in letters if letter in OWNER_RIGHTS["S"])
+    made, grantor = found, found.owner
+    if letters:
+        grantor, allowed = _grantor(ddl, found, grants_of(found), letters, change)
+        acl = changed(grants_of(found), change, allowed, grantor, found.owner)
+        if acl != grants_of(found):
+            made = replace(made, acl=acl)
+    if isinstance(made, (Table, View)):
+        made = _change_columns(ddl, made, change, (letters, grantor), columns)
+    elif columns:
+        raise QueryError("column privileges are only valid for relations", "0LP01")
+    if made is not found:
+        if isinstance(made, (Table, View, Sequence)):
+            made = replace(made, version=made.version + 1)
+        with ddl.permitted():
+            await ddl.put(made)
+
+
+def _change_columns(
+    ddl: Ddl, found: Table | View, change: Change, whole: tuple[str, int], columns: Mapping[str, str]
+) -> Table | View:
+    """The relation with other rights on columns. `whole`: what is revoked on all, in whose name."""
+    by_name = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
+    if isinstance(found, Table):
+        by_name["tableoid"] = TABLE_OID
+    wanted: dict[int, str] = {}
+    if not change.adds:
+        wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
+    for name, letters in columns.items():
+        if name not in by_name and name in SYSTEM_COLUMNS and isinstance(found, Table):
+            raise unsupported(f'a privilege on system column "{name}"')  # these are made of the other columns
+        if name not in by_name:
+            raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
+        wanted[by_name[name]] = wanted.get(by_name[name], "") + letters
+    acls = dict(found.column_acls)
+    for attnum, letters in wanted.items():
+        before = acls.get(attnum, ())
+        if not letters:
+            continue
+        grantor, allowed = whole[1], set(letters)
+        if columns:
+            grantor, allowed = _grantor(ddl, found, (*grants_of(found), *before), letters, change)
+        acls[attnum] = changed(before, change, allowed, grantor, found.owner)
+        if not acls[attnum]:
+            del acls[attnum]
+    return found if acls == found.column_acls else replace(found, column_acls=acls)
+
+
+def _grantor(
+    ddl: Ddl, found: Securable, grants: tuple[Grant, ...], letters: str, change: Change
+) -> tuple[int, set[str]]:
+    """(in whose name it is done, the rights that may be). Raises: 42501."""
+    access = ddl.ctx.access
+    if access is None or access.owns(found):
+        return found.owner, set(letters)
+    giving = {role: options_of(found, {role}, grants) & set(letters) for role in sorted(access.roles)}
+    grantor = max(giving, key=lambda role: (len(giving[role]), role == access.role.id))
+    allowed = giving[grantor]
+    if not allowed and not rights_of(found, access.roles):
+        raise denied(found)
+    if allowed != set(letters):
+        amount = "not all" if allowed else "no"
+        said = "were granted" if change.adds else "could be revoked"
+        sqlstate = "01007" if change.adds else "01006"
+        ddl.ctx.notice("WARNING", sqlstate, f'{amount} privileges {said} for "{found.name}"')
+    return grantor, allowed

@@ -1,0 +1,226 @@
+"""What roles own and were granted: REASSIGN OWNED, DROP OWNED, and ALTER DEFAULT PRIVILEGES for what they will own.
+
+Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefaultPrivilegesStmt).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from itertools import chain
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import (
+    Extension,
+    Policy,
+    Role,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.grants import DefaultPrivileges
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.privileges import OWNER_RIGHTS, Securable, defaults, word_of
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.plan import DropPlan
+from shardforge.sql.ddl.drop.statements import carry_out
+from shardforge.sql.ddl.privileges.acl import changed, without_role
+from shardforge.sql.ddl.privileges.grants import KINDS, change_of, rights_named
+from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
+from shardforge.sql.ddl.routines.operators import leave_operators
+from shardforge.sql.types.registry import format_type
+
+_PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
+
+
+def objects_of(catalog: CatalogSnapshot) -> Iterator[Securable | Extension | NamedObject]:
+    """Everything in a database that has an owner, and the database."""
+    yield from catalog.relations()
+    yield from (known.routine for known in catalog.routines)
+    yield from catalog.types()
+    yield from (schema for schema in catalog.schemas() if schema.database_id)
+    yield from catalog.extensions
+    yield from catalog.objects
+    yield catalog.database
+
+
+def _has_rights(found: Securable | Extension | NamedObject, role: int) -> bool:
+    if isinstance(found, Extension | NamedObject):
+        return False
+    lists = [found.acl or ()]
+    if isinstance(found, (Table, View)):
+        lists += found.column_acls.values()
+    return any(role in (grant.grantee, grant.grantor) for grant in chain.from_iterable(lists))
+
+
+async def dependents(ddl: Ddl, role: Role) -> list[str]:
+    """What keeps a role from being dropped, as PostgreSQL tells it."""
+    found = []
+    for database in ddl.store.databases():
+        here = database.id == ddl.database_id
+        catalog = ddl.catalog if here else ddl.store.current(database.name)
+        said = list(_dependents_in(catalog, role))
+        for large in await large_objects_of(ddl, catalog, (role.id,)):
+            word = "owner of" if large.owner == role.id else "privileges for"
+            said.append(f"{word} large object {large.oid}")
+        if here:
+            found += said
+        elif said:
+            found.append(f"{len(said)} object{'s' * (len(said) > 1)} in database {database.name}")
+    return found
+
+
+def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
+    for found in objects_of(catalog):
+        word = "extension" if isinstance(found, Extension) else word_of(found)
+        if found.owner == role.id:
+            yield f"owner of {word} {found.name}"
+        elif _has_rights(found, role.id):
+            yield f"privileges for {word} {found.name}"
+        for policy in found.policies if isinstance(found, Table) else ():
+            if role.id in policy.roles:
+                yield f"target of policy {policy.name} on table {found.name}"
+    for _, operator in catalog.routines.operators():
+        if operator.owner == role.id:
+            sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
+            yield f"owner of operator {operator.name}({','.join(sides)})"
+    for entry in catalog.database.default_acls:
+        if role.id == entry.role or any(role.id in (g.grantee, g.grantor) for g in entry.acl):
+            owner = catalog.role_by_id(entry.role)
+            name = entry.role if owner is None else owner.name
+            yield f"default privileges on new {_PLURALS[entry.kind]}s belonging to role {name}"
+
+
+def _members(ddl: Ddl, node: Node, verb: str) -> list[Role]:
+    roles = [ddl.role(item["RoleSpec"]) for item in node["roles"]]
+    for role in roles:
+        if ddl.ctx.access is not None and role.id not in ddl.ctx.access.roles:
+            raise QueryError(f"permission denied to {verb} objects", "42501")
+        if role.id < 16384:
+            raise QueryError(
+                f"cannot drop objects owned by role {role.name} because they are required by the database system",
+                "2BP01",
+            )
+    return roles
+
+
+async def reassign_owned(ddl: Ddl, node: Node) -> str:
+    """REASSIGN OWNED BY ... TO: another owner for everything in this database."""
+    roles, new = {role.id for role in _members(ddl, node, "reassign")}, ddl.role(node["newrole"])
+    if ddl.ctx.access is not None and new.id not in ddl.ctx.access.roles:
+        raise QueryError("permission denied to reassign objects", "42501")
+    for found in list(objects_of(ddl.catalog)):
+        if found.owner not in roles:
+            continue
+        if isinstance(found, (Table, View, Sequence)):
+            found = await ddl.lock_exclusively(found)
+        await ddl.put(replace(found, owner=new.id))
+    await leave_operators(ddl, roles, new.id)
+    await reassign_large_objects(ddl, roles, new.id)
+    return "REASSIGN OWNED"
+
+
+async def drop_owned(ddl: Ddl, node: Node) -> str:
+    """DROP OWNED BY: what the roles own in this database, and what was granted to them."""
+    roles = {role.id for role in _members(ddl, node, "drop")}
+    plan = DropPlan()
+    for found in list(objects_of(ddl.catalog)):
+        if found.owner not in roles:
+            continue
+        if isinstance(found, (Table, View, Sequence)):
+            plan.relations[found.id] = found
+        elif isinstance(found, Routine):
+            plan.routines[found.id] = found
+        elif isinstance(found, UserType):
+            plan.types[found.id] = found
+        elif isinstance(found, Extension):
+            plan.extensions[found.id] = found
+        elif isinstance(found, NamedObject):
+            plan.objects[found.id] = found
+        elif isinstance(found, Schema):
+            plan.schemas[found.id] = found
+    await leave_operators(ddl, roles, None)  # first, for they depend on their functions
+    await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
+    await drop_large_objects(ddl, roles)
+    with ddl.permitted():
+        for left in list(objects_of(ddl.catalog)):
+            made = left if isinstance(left, Extension | NamedObject) else _stripped(left, roles)
+            if made is not left:
+                await ddl.put(made)
+        database = ddl.catalog.database
+        kept = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
+        if kept != database.default_acls:
+            await ddl.put(replace(database, default_acls=kept))
+    return "DROP OWNED"
+
+
+def _stripped(found: Securable, roles: set[int]) -> Securable:
+    """An object without the rights of these roles, and without the policies for them."""
+    for role in roles:
+        if found.acl is not None:
+            acl = without_role(found.acl, role, found.owner)
+            found = found if acl == found.acl else replace(found, acl=acl)
+        if isinstance(found, (Table, View)) and found.column_acls:
+            left = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
+            columns = {n: acl for n, acl in left.items() if acl}
+            found = found if columns == found.column_acls else replace(found, column_acls=columns)
+    if isinstance(found, Table) and any(roles.intersection(policy.roles) for policy in found.policies):
+        found = replace(found, policies=tuple(_policies_without(found, roles)), version=found.version + 1)
+    return found
+
+
+def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
+    """The policies for other roles. One for nobody else goes: without roles it would be for everybody."""
+    for policy in table.policies:
+        left = tuple(role for role in policy.roles if role not in roles)
+        if left or not policy.roles:
+            yield policy if left == policy.roles else replace(policy, roles=left)
+
+
+# ---- default privileges --------------------------------------------------------------------------
+
+
+def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> DefaultPrivileges | None:
+    """Default privileges that give nothing to some roles; None where nothing is left to keep."""
+    acl = tuple(grant for grant in entry.acl if grant.grantee not in roles)
+    usual = () if entry.schema else defaults(entry.kind, entry.role)
+    return None if entry.role in roles or set(acl) == set(usual) else replace(entry, acl=acl)
+
+
+async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
+    """ALTER DEFAULT PRIVILEGES."""
+    options = {item["DefElem"]["defname"]: item["DefElem"]["arg"]["List"]["items"] for item in node.get("options", [])}
+    roles = [ddl.role(item["RoleSpec"]) for item in options.get("roles", [])] or [ddl.current_role]
+    names = [item["String"]["sval"] for item in options.get("schemas", [])]
+    schemas = [ddl.catalog.schema_for_lookup(name, ddl.search_path).id for name in names]
+    action = node["action"]
+    kind = KINDS[action["objtype"]]
+    if kind == "n" and schemas:
+        raise QueryError("cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS", "0LP01")
+    letters, _ = rights_named(action, kind)
+    change = change_of(ddl, action)
+    database = ddl.catalog.database
+    for role in roles:
+        if ddl.ctx.access is not None and role.id not in ddl.ctx.access.roles:
+            raise QueryError(f'must be member of role "{role.name}"', "42501")
+        for schema in schemas or [0]:
+            entries = {(e.role, e.schema, e.kind): e for e in database.default_acls}
+            usual = () if schema else defaults(kind, role.id)
+            known = entries.get((role.id, schema, kind))
+            acl = changed(
+                usual if known is None else known.acl, change, letters or OWNER_RIGHTS[kind], role.id, role.id
+            )
+            entries[role.id, schema, kind] = DefaultPrivileges(role.id, schema, kind, acl)
+            if set(acl) == set(usual):
+                del entries[role.id, schema, kind]
+            database = replace(database, default_acls=tuple(entries.values()))
+    if database is not ddl.catalog.database:
+        with ddl.permitted():
+            await ddl.put(database)
+    return "ALTER DEFAULT PRIVILEGES"

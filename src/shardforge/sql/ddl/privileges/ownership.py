@@ -1,0 +1,180 @@
+"""Who may create, change and drop what, and the rights that a new object begins with.
+
+Every change of a descriptor passes `check`. Statements with rules of their own (GRANT, DROP, TRUNCATE, CREATE TRIGGER)
+check what they name first, and write with `Ddl.permitted`.
+Source: PostgreSQL 15, src/backend/catalog/aclchk.c; the pages of the SQL commands.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import (
+    Database,
+    Extension,
+    Role,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.privileges import (
+    Access,
+    Securable,
+    access_of,
+    defaults,
+    kind_of,
+    rights_of,
+)
+from shardforge.sql.ddl.privileges.acl import Change, changed, with_owner
+
+if TYPE_CHECKING:
+    from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+
+InSchema = Table | View | Sequence | Routine | UserType | NamedObject
+_Kind = TypeVar("_Kind", bound=Securable)
+
+
+def check(access: Access, old: Descriptor | None, new: Descriptor | None) -> None:
+    """Raises: 42501 unless the role may make this of an object; None: there is none."""
+    if isinstance(old or new, Role):
+        return  # `roles` knows
+    if old is None:
+        assert new is not None, "one of the two is there"
+        _check_created(access, new)
+    elif new is None:
+        check_dropped(access, old)
+    elif not _is_noted(old, new):
+        _check_changed(access, old, new)
+
+
+def _check_created(access: Access, new: Descriptor) -> None:
+    catalog, database = access.catalog, access.catalog.database
+    if isinstance(new, Database):
+        if not access.role.create_database:
+            raise QueryError("permission denied to create database", "42501")
+    elif isinstance(new, Schema):
+        if new.database_id != database.id:
+            return  # a new database's
+        if new.temporary_session:
+            if "T" not in rights_of(database, access.roles):
+                message = f'permission denied to create temporary tables in database "{database.name}"'
+                raise QueryError(message, "42501")
+            return
+        access.require(database, "C")
+    elif isinstance(new, Extension):
+        if "C" not in rights_of(database, access.roles):
+            raise QueryError(
+                f'permission denied to create extension "{new.name}"',
+                "42501",
+                hint="Must have CREATE privilege on current database to create this extension.",
+            )
+    elif not isinstance(new, Role):
+        check_place(access, catalog, new.schema_id)
+    if not isinstance(new, Role):
+        _check_becomes(access, new.owner)
+
+
+def check_place(access: Access, catalog: CatalogSnapshot, schema_id: int) -> None:
+    """Raises: 42501 unless the role may create in a schema."""
+    schema = catalog.schema_by_id(schema_id)
+    if schema is not None and not schema.temporary_session:
+        access.require(schema, "C")
+
+
+def _check_becomes(access: Access, owner: int) -> None:
+    """Only a member of a role can make it an owner."""
+    if owner not in access.roles:
+        role = access.catalog.role_by_id(owner)
+        raise QueryError(f'must be member of role "{owner if role is None else role.name}"', "42501")
+
+
+def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
+    """Raises: 42501 unless the role may give an object to another, who could have created it in its schema."""
+    _check_becomes(access, owner)
+    theirs = access_of(access.catalog, access.catalog.role_by_id(owner))
+    if theirs is not None:
+        check_place(theirs, access.catalog, schema_id)
+
+
+def _owner_of_schema(access: Access, found: Descriptor) -> bool:
+    schema = access.catalog.schema_by_id(found.schema_id) if isinstance(found, InSchema) else None
+    return schema is not None and (access.owns(schema) or bool(schema.temporary_session))
+
+
+def check_dropped(access: Access, old: Descriptor) -> None:
+    """Raises: 42501 unless the role may drop an object."""
+    if not _owner_of_schema(access, old):
+        require_owner(access, old)
+
+
+def require_owner(access: Access, found: Descriptor) -> None:
+    """Raises: 42501 unless an object is the role's."""
+    if isinstance(found, Extension):
+        if found.owner not in access.roles:
+            raise QueryError(f"must be owner of extension {found.name}", "42501")
+    elif not isinstance(found, Role):
+        access.require_owner(found)
+
+
+def _is_noted(old: Descriptor, new: Descriptor) -> bool:
+    """Whether all that changes is what a table knows of others, and how many rows it has."""
+    if not isinstance(old, Table) or not isinstance(new, Table):
+        return False
+    noted = replace(new, version=old.version, referenced_by=old.referenced_by, row_estimate=old.row_estimate)
+    return noted == old
+
+
+def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
+    require_owner(access, old)
+    if isinstance(new, Role) or isinstance(old, Role):
+        return
+    if new.owner != old.owner:
+        check_new_owner(access, new.owner, new.schema_id if isinstance(new, InSchema) else 0)
+    if isinstance(new, InSchema) and isinstance(old, InSchema) and new.schema_id != old.schema_id:
+        check_place(access, access.catalog, new.schema_id)
+
+
+# ---- access lists --------------------------------------------------------------------------------
+
+
+def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descriptor) -> Descriptor:
+    """A descriptor with the access list that it gets: a new object's by default privileges, or its new owner's."""
+    if isinstance(new, Role | Extension | NamedObject) or isinstance(old, Role | Extension | NamedObject):
+        return new
+    if old is None:
+        return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
+    if old.owner == new.owner:
+        return new
+    made = new if new.acl is None else replace(new, acl=with_owner(new.acl, old.owner, new.owner))
+    if isinstance(made, (Table, View)) and made.column_acls:
+        columns = {n: with_owner(acl, old.owner, new.owner) for n, acl in made.column_acls.items()}
+        made = replace(made, column_acls=columns)
+    return made
+
+
+def _begun(catalog: CatalogSnapshot, new: _Kind) -> _Kind:
+    kind = kind_of(new)
+    schema = new.schema_id if isinstance(new, InSchema) else 0
+    usual = defaults(kind, new.owner)
+    acl: tuple[Grant, ...] = usual
+    for entry in sorted(catalog.database.default_acls, key=lambda e: e.schema != 0):
+        if entry.role == new.owner and entry.kind == kind and entry.schema in (0, schema):
+            if not entry.schema:
+                acl = entry.acl
+                continue
+            for grant in entry.acl:
+                change = Change((grant.grantee,), adds=True)
+                acl = changed(acl, change, grant.rights, grant.grantor, new.owner)
+                if grant.options:
+                    acl = changed(acl, change._replace(option=True), grant.options, grant.grantor, new.owner)
+    if set(acl) == set(usual):
+        return new
+    return replace(new, acl=tuple(sorted(acl, key=lambda g: (g.grantee, g.grantor))))

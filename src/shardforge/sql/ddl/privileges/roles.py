@@ -1,0 +1,260 @@
+"""CREATE, ALTER and DROP ROLE (USER, GROUP); GRANT and REVOKE of membership.
+
+Passwords are kept only as SCRAM-SHA-256 verifiers. Source: PostgreSQL 15, src/backend/commands/user.c.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
+from shardforge.sql.catalog.roles import DATABASE_OWNER, PREDEFINED, memberships
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name
+from shardforge.sql.ddl.privileges.owned import dependents
+from shardforge.sql.ddl.sequence_options import options_by_name
+from shardforge.sql.types.registry import TIMESTAMPTZ, input_function
+
+_FLAGS: Final = {
+    "superuser": "superuser",
+    "createdb": "create_database",
+    "createrole": "create_role",
+    "inherit": "inherit",
+    "canlogin": "login",
+    "isreplication": "replication",
+    "bypassrls": "bypass_rls",
+}
+_MD5_SECRET: Final = re.compile("md5[0-9a-f]{32}")
+
+
+def _changes(ddl: Ddl, options: list[Node]) -> tuple[dict[str, Any], dict[str, list[Node]]]:
+    """(descriptor fields, role lists) of the options of CREATE or ALTER ROLE."""
+    fields: dict[str, Any] = {}
+    lists: dict[str, list[Node]] = {}
+    for name, arg in options_by_name(options).items():
+        if name in _FLAGS:
+            fields[_FLAGS[name]] = bool(arg["Boolean"].get("boolval", False))
+        elif name == "password":
+            fields["verifier"] = _password(ddl, arg)
+        elif name == "connectionlimit":
+            limit = int(arg["Integer"].get("ival", 0))
+            if limit < -1:
+                raise QueryError(f"invalid connection limit: {limit}", "22023")
+            fields["connection_limit"] = limit
+        elif name == "validUntil":
+            moment = input_function(TIMESTAMPTZ.oid, ddl.ctx.settings)(arg["String"]["sval"])
+            fields["valid_until"] = utc_text(moment)
+        elif name in ("addroleto", "rolemembers", "adminmembers"):
+            lists[name] = [item["RoleSpec"] for item in arg["List"]["items"]]
+        elif name != "sysid":
+            raise unsupported(f'role option "{name}"')
+    return fields, lists
+
+
+def _password(ddl: Ddl, arg: Node | None) -> str | None:
+    if arg is None:
+        return None
+    password = arg["String"].get("sval", "")
+    if is_empty(password):
+        ddl.notice("empty string is not a valid password, clearing password")
+        return None
+    if _MD5_SECRET.fullmatch(password):
+        raise unsupported("a password that is given as its MD5 hash", hint="Give the password itself.")
+    if ddl.ctx.password_encryption != "scram-sha-256":
+        raise unsupported("MD5 for passwords", hint="SET password_encryption = 'scram-sha-256'")
+    return secret_of(password)
+
+
+async def create_role(ddl: Ddl, node: Node) -> str:
+    """CREATE ROLE, USER or GROUP."""
+    if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
+        raise QueryError("permission denied to create role", "42501")
+    name = checked_name(node["role"])
+    if name.startswith("pg_") or name in ("public", "none"):
+        raise QueryError(f'role name "{name}" is reserved', "42939")
+    if ddl.catalog.role_named(name) is not None:
+        raise QueryError(f'role "{name}" already exists', "42710")
+    fields, lists = _changes(ddl, node.get("options", []))
+    _check_attributes(ddl, fields)
+    role = Role(await ddl.new_oid(), name, login=node["stmt_type"] == "ROLESTMT_USER", checked=True)
+    role = replace(role, **fields)
+    groups = [ddl.role(spec) for spec in lists.get("addroleto", [])]
+    for group in groups:
+        _check_giver(ddl, group)
+        _check_may_join(role, group)
+    role = replace(role, member_of=tuple(group.id for group in groups))
+    await ddl.put(role)
+    await _change_members(ddl, role, lists.get("adminmembers", []), adds=True, admin=True)
+    await _change_members(ddl, role, lists.get("rolemembers", []), adds=True)
+    return "CREATE ROLE"
+
+
+async def alter_role(ddl: Ddl, node: Node) -> str:
+    """ALTER ROLE with options, and ALTER GROUP ADD or DROP USER."""
+    role = changeable(ddl, ddl.role(node["role"]))
+    fields, lists = _changes(ddl, node.get("options", []))
+    access = ddl.ctx.access
+    if access is not None:
+        if "superuser" in fields:
+            raise QueryError("must be superuser to alter superuser roles or change superuser attribute", "42501")
+        own = role.id == access.role.id and not lists and fields.keys() <= {"verifier"}
+        if not own and not access.role.create_role:
+            raise QueryError("permission denied", "42501")
+    _check_attributes(ddl, fields)
+    if "rolemembers" in lists:
+        await _change_members(ddl, role, lists["rolemembers"], adds=int(node.get("action", 1)) > 0)
+    if fields:
+        if role.id == 10 and fields.get("superuser") is False:
+            raise QueryError("the bootstrap superuser must stay a superuser", "0A000")
+        await ddl.put(replace(role, **fields))
+    return "ALTER ROLE"
+
+
+def _membership(member: Role, group: Role, *, add: bool, admin: bool = False) -> Role:
+    """The member with another membership. `admin`: with the right to let others in, or only that is taken away."""
+    others = tuple(oid for oid in member.member_of if oid != group.id)
+    admins = tuple(oid for oid in member.admin_of if oid != group.id)
+    if add:
+        keeps = admin or group.id in member.admin_of
+        return replace(member, member_of=(*others, group.id), admin_of=(*admins, group.id) if keeps else admins)
+    return replace(member, member_of=member.member_of if admin else others, admin_of=admins)
+
+
+def changeable(ddl: Ddl, role: Role) -> Role:
+    """Raises: 42939 for a role that every cluster has, 42501 for a superuser that another is to change."""
+    if role.id in PREDEFINED:
+        message = 'Role names starting with "pg_" are reserved.'
+        raise QueryError(f'role name "{role.name}" is reserved', "42939", detail=message)
+    if ddl.ctx.access is not None and role.superuser:
+        raise QueryError("must be superuser to alter superuser roles or change superuser attribute", "42501")
+    return role
+
+
+_SUPERUSERS: Final = {
+    "superuser": "must be superuser to create superusers",
+    "replication": "must be superuser to create replication users",
+    "bypass_rls": "must be superuser to create bypassrls users",
+}
+
+
+def _check_attributes(ddl: Ddl, fields: dict[str, Any]) -> None:
+    """Raises: 42501 for an attribute that only a superuser gives."""
+    if ddl.ctx.access is not None:
+        for name, message in _SUPERUSERS.items():
+            if fields.get(name):
+                raise QueryError(message, "42501")
+
+
+async def drop_role(ddl: Ddl, node: Node) -> str:
+    """DROP ROLE. Raises: 2BP01 while the role owns something, or something is granted to it."""
+    if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
+        raise QueryError("permission denied to drop role", "42501")
+    for spec in node["roles"]:
+        name = spec["RoleSpec"]["rolename"]
+        role = ddl.catalog.role_named(name)
+        if role is None:
+            if not node.get("missing_ok"):
+                raise QueryError(f'role "{name}" does not exist', "42704")
+            ddl.notice(f'role "{name}" does not exist, skipping')
+            continue
+        if name in (ddl.ctx.user, ddl.ctx.session_user):
+            who = "current" if name == ddl.ctx.user else "session"
+            raise QueryError(f"{who} user cannot be dropped", "55006")
+        if ddl.ctx.access is not None and role.superuser:
+            raise QueryError("must be superuser to drop superusers", "42501")
+        if role.id == 10 or role.id in PREDEFINED:
+            raise QueryError(f"cannot drop role {name} because it is required by the database system", "2BP01")
+        role = await ddl.hold(role, TableLockMode.ACCESS_EXCLUSIVE)
+        await _check_unused(ddl, role)
+        members = [r for r in ddl.catalog.roles() if role.id in r.member_of]
+        await ddl.put(*(_membership(member, role, add=False) for member in members))
+        await ddl.remove(role)
+    return "DROP ROLE"
+
+
+async def _check_unused(ddl: Ddl, role: Role) -> None:
+    used = await dependents(ddl, role)
+    if used:
+        raise QueryError(
+            f'role "{role.name}" cannot be dropped because some objects depend on it',
+            "2BP01",
+            detail="\n".join(used),
+        )
+
+
+async def rename_role(ddl: Ddl, old: str, new: str) -> None:
+    """ALTER ROLE RENAME TO."""
+    role = changeable(ddl, ddl.role({"rolename": old}))
+    if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
+        raise QueryError("permission denied to rename role", "42501")
+    if ddl.catalog.role_named(new) is not None:
+        raise QueryError(f'role "{new}" already exists', "42710")
+    if old == ddl.ctx.session_user:
+        raise QueryError("session user cannot be renamed", "0A000")
+    await ddl.put(replace(role, name=new))
+
+
+async def grant_role(ddl: Ddl, node: Node) -> str:
+    """GRANT role TO role, and REVOKE."""
+    adds = bool(node.get("is_grant"))
+    admin = _is_about_admin_option(node)
+    for granted in node["granted_roles"]:
+        group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
+        _check_giver(ddl, group)
+        members = [grantee["RoleSpec"] for grantee in node["grantee_roles"]]
+        await _change_members(ddl, group, members, adds=adds, admin=admin)
+    return "GRANT ROLE" if adds else "REVOKE ROLE"
+
+
+async def _change_members(ddl: Ddl, group: Role, members: list[Node], *, adds: bool, admin: bool = False) -> None:
+    """Let roles into a group, or take them out. `admin`: as for `_membership`. Raises: 0LP01."""
+    if adds and members:  # or two transactions could close a circle together
+        group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    for spec in members:
+        member = await ddl.hold(ddl.role(spec), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        if adds:
+            _check_may_join(member, group)
+            if member.id in memberships(ddl.catalog, group, inherited=False):
+                raise QueryError(f'role "{group.name}" is a member of role "{member.name}"', "0LP01")
+            if group.id in (member.admin_of if admin else member.member_of):
+                ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
+                continue
+        elif group.id not in member.member_of:
+            ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"')
+            continue
+        await ddl.put(_membership(member, group, add=adds, admin=admin))
+
+
+def _check_may_join(member: Role, group: Role) -> None:
+    """Raises: 0LP01 for pg_database_owner, whose only member is the owner of the current database."""
+    if group.id == DATABASE_OWNER:
+        raise QueryError(f'role "{group.name}" cannot have explicit members', "0LP01")
+    if member.id == DATABASE_OWNER:
+        raise QueryError(f'role "{member.name}" cannot be a member of any role', "0LP01")
+
+
+def _is_about_admin_option(node: Node) -> bool:
+    """Whether the statement says WITH ADMIN OPTION, or ADMIN OPTION FOR. Raises: 0A000 for other options."""
+    options = [item["DefElem"] for item in node.get("opt", [])]
+    for option in options:
+        if option["defname"] != "admin":
+            raise unsupported(f"the {option['defname'].upper()} option of a membership")
+    return any(option["arg"]["Boolean"].get("boolval", False) or not node.get("is_grant") for option in options)
+
+
+def _check_giver(ddl: Ddl, group: Role) -> None:
+    """Raises: 42501 unless the user may let others into a role."""
+    access = ddl.ctx.access
+    if access is None:
+        return
+    if group.superuser:
+        raise QueryError("must be superuser to alter superusers", "42501")
+    roles = map(ddl.catalog.role_by_id, memberships(ddl.catalog, access.role, inherited=False))
+    if not access.role.create_role and not any(role is not None and group.id in role.admin_of for role in roles):
+        raise QueryError(f'must have admin option on role "{group.name}"', "42501")

@@ -1,0 +1,1 @@
+"""DDL of functions, procedures, aggregates, operators and triggers."""

@@ -1,0 +1,176 @@
+"""CREATE OPERATOR and DROP OPERATOR: an operator is another name for a function of the database's own.
+
+Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.bind.expressions.coercion import can_coerce_all
+from shardforge.sql.bind.expressions.polymorphic import TYPES
+from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.routine_parts import Operator, Parameter
+from shardforge.sql.catalog.routines import Known
+from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import shown, split_name, strings
+from shardforge.sql.ddl.privileges import ownership
+from shardforge.sql.ddl.routines.aggregates import create_aggregate
+from shardforge.sql.ddl.types import require_usage, type_name
+from shardforge.sql.ddl.usertypes.collations import create_collation
+from shardforge.sql.ddl.usertypes.text_search import create_configuration, create_dictionary
+from shardforge.sql.types.registry import format_type
+
+_HINTS: Final = frozenset(
+    {"commutator", "negator", "restrict", "join", "hashes", "merges", "sort1", "sort2", "ltcmp", "gtcmp"}
+)
+"""What only helps the planner of PostgreSQL."""
+_OTHERS: Final = {
+    "OBJECT_AGGREGATE": create_aggregate,
+    "OBJECT_COLLATION": create_collation,
+    "OBJECT_TSCONFIGURATION": create_configuration,
+    "OBJECT_TSDICTIONARY": create_dictionary,
+}
+
+
+async def define(ddl: Ddl, node: Node) -> str:
+    """CREATE OPERATOR, and other statements of that form. Raises: 0A000 for those that are not here."""
+    if node["kind"] in _OTHERS:
+        return await _OTHERS[node["kind"]](ddl, node)
+    if node["kind"] != "OBJECT_OPERATOR":
+        kind = node["kind"].removeprefix("OBJECT_").replace("_", " ")
+        raise unsupported(f"CREATE {kind.replace('TS', 'TEXT SEARCH ')}")
+    schema_name, name = split_name(ddl, strings(node["defnames"]))
+    schema = (
+        ddl.catalog.creation_schema(ddl.search_path)
+        if schema_name is None
+        else ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
+    )
+    access = ddl.ctx.access
+    if access is not None:
+        ownership.check_place(access, ddl.catalog, schema.id)
+    given: dict[str, Any] = {}
+    for item in node["definition"]:
+        option = item["DefElem"]
+        if option["defname"] not in {"leftarg", "rightarg", "procedure", "function", *_HINTS}:
+            ddl.ctx.notice("WARNING", "42601", f'operator attribute "{option["defname"]}" not recognized')
+        given[option["defname"]] = option.get("arg")
+    function = given.get("procedure") or given.get("function")
+    if function is None:
+        raise QueryError("operator function must be specified", "42P13")
+    if "rightarg" not in given:
+        raise QueryError("operator right argument type must be specified", "42P13")
+    left = _operand(ddl, given["leftarg"]["TypeName"]) if "leftarg" in given else 0
+    right = _operand(ddl, given["rightarg"]["TypeName"])
+    routine = _function(ddl, strings(function["TypeName"]["names"]), tuple(filter(None, (left, right))))
+    if access is not None:
+        access.require(routine, "X")
+        require_usage(ddl, routine.result_domain or routine.result_type)
+    if any(o.schema_id == schema.id and (o.left, o.right) == (left, right) for _, o in _named(ddl, name)):
+        raise QueryError(f"operator {name} already exists", "42723")
+    made = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
+    await _put(ddl, routine, [*routine.operators, made])
+    return "CREATE OPERATOR"
+
+
+def _operand(ddl: Ddl, node: Node) -> int:
+    if node.get("setof"):
+        raise QueryError("SETOF type not allowed for operator argument", "42P13")
+    written = type_name(ddl, node)
+    require_usage(ddl, written.domain or written.oid)
+    return written.oid
+
+
+def carrier(ddl: Ddl, oid: int) -> Routine:
+    """What is stored of one of PostgreSQL's own functions, to keep the operators and casts that call it."""
+    row, known = pgdata.proc_by_oid(oid), ddl.catalog.routines.stored(oid)
+    assert row is not None, "it is one of theirs"
+    parameters = tuple(Parameter("", kind) for kind in row.proargtypes)
+    return known or Routine(oid, row.proname, PG_CATALOG, "internal", row.prosrc, parameters, row.prorettype)
+
+
+def _named(ddl: Ddl, name: str) -> list[tuple[Known, Operator]]:
+    return ddl.catalog.routines.operators(name)
+
+
+def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
+    schema_name, name = split_name(ddl, names)
+    for place in ddl.search_path if schema_name is None else (schema_name,):
+        schema = ddl.catalog.schema_by_name(place)
+        for known in ddl.catalog.routines.named(name):
+            if schema is not None and known.routine.schema_id == schema.id and known.row.proargtypes == types:
+                return known.routine
+    for row in pgdata.procs_named(name):
+        pairs = zip(types, row.proargtypes, strict=False)
+        fits = len(row.proargtypes) == len(types) and all(declared in (given, *TYPES) for given, declared in pairs)
+        if fits and can_coerce_all(types, row.proargtypes) and schema_name in (None, "pg_catalog"):
+            return carrier(ddl, row.oid)
+    arguments = ", ".join(format_type(oid, None) for oid in types)
+    raise QueryError(f"function {shown(schema_name, name)}({arguments}) does not exist", "42883")
+
+
+async def drop_operators(ddl: Ddl, node: Node) -> str:
+    """DROP OPERATOR [IF EXISTS]."""
+    for item in node["objects"]:
+        found = _find(ddl, item["ObjectWithArgs"], missing_ok=bool(node.get("missing_ok")))
+        if found is not None:
+            schema = ddl.catalog.schema_by_id(found[1].schema_id)
+            if ddl.ctx.access is None or schema is None or not ddl.ctx.access.owns(schema):
+                _require_owner(ddl, found[1])
+            await _put(ddl, found[0].routine, [o for o in found[0].routine.operators if o.oid != found[1].oid])
+    return "DROP OPERATOR"
+
+
+def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, Operator] | None:
+    """The operator of an ObjectWithArgs, with the function that it calls. Raises: 42883."""
+    schema_name, name = split_name(ddl, strings(target["objname"]))
+    types = [type_name(ddl, a["TypeName"]).oid if "TypeName" in a else 0 for a in target["objargs"]]
+    left, right = types if len(types) == 2 else (0, types[0])
+    if not right:
+        raise QueryError("postfix operators are not supported", "42601")
+    path = (
+        ("pg_catalog", *ddl.search_path) if schema_name is None else (real_schema_name(schema_name, ddl.search_path),)
+    )
+    for schema in filter(None, map(ddl.catalog.schema_by_name, path)):
+        for known, operator in _named(ddl, name):
+            if (operator.schema_id, operator.left, operator.right) == (schema.id, left, right):
+                return known, operator
+    if not missing_ok:
+        sides = " ".join(filter(None, (format_type(left, None) if left else "", name, format_type(right, None))))
+        raise QueryError(f"operator does not exist: {sides}", "42883")
+    ddl.notice(f"operator {shown(schema_name, name)} does not exist, skipping")
+    return None
+
+
+async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
+    """ALTER OPERATOR ... OWNER TO."""
+    found = _find(ddl, target)
+    assert found is not None, "a missing one is an error"
+    known, operator = found
+    _require_owner(ddl, operator)
+    if ddl.ctx.access is not None:
+        ownership.check_new_owner(ddl.ctx.access, owner, operator.schema_id)
+    await _put(ddl, known.routine, [replace(o, owner=owner) if o is operator else o for o in known.routine.operators])
+
+
+def _require_owner(ddl: Ddl, operator: Operator) -> None:
+    if ddl.ctx.access is not None and operator.owner not in ddl.ctx.access.roles:
+        raise QueryError(f"must be owner of operator {operator.name}", "42501")
+
+
+async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
+    """Give the operators of these roles to another owner; None: drop them."""
+    for routine in list(ddl.catalog.routines.descriptors()):
+        if any(operator.owner in roles for operator in routine.operators):
+            left = [o for o in routine.operators if owner is not None or o.owner not in roles]
+            await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in left])
+
+
+async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:
+    with ddl.permitted():  # an operator is stored with its function, which may be another role's
+        await ddl.put(replace(routine, operators=tuple(operators), version=routine.version + 1))

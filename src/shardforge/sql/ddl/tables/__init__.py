@@ -1,0 +1,1 @@
+"""DDL of tables, their partitions and their inheritance."""

@@ -1,0 +1,300 @@
+"""ALTER TABLE ... ALTER COLUMN ... TYPE, of one column or several in one statement.
+
+All columns change together: the rows are written again once, and each USING sees the old values of all. What is defined
+over a changed column (defaults, checks, indexes, foreign keys) is bound again over the new types.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, ATExecAlterColumnType).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind import bind_default, tree
+from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, IndexColumn, Table
+from shardforge.sql.catalog.operator_classes import class_named, default_class
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_foreign_key
+from shardforge.sql.ddl.backfill.by_workers import is_convertible
+from shardforge.sql.ddl.backfill.conversion import Taken
+from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.dependencies import describe
+from shardforge.sql.ddl.indexes.create_index import require_class
+from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.privileges.policies import check_no_policy
+from shardforge.sql.ddl.sequence_ddl import change_sequence
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import check_collation
+from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
+from shardforge.sql.ddl.types import column_type
+from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
+from shardforge.sql.execute.constraints.key_types import check_comparable
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.pgdata import CORE
+from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.stored.expressions import columns_of, is_volatile
+from shardforge.sql.types.registry import format_type
+
+
+class Retyped(NamedTuple):
+    """A column before and after, and the expression that makes the new value of an old row."""
+
+    old: Column
+    new: Column
+    value: tree.Expression
+    kept: bool
+    """Whether the old values are valid as they are."""
+    assigned: bool
+    """Whether no USING was given."""
+
+
+async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
+    """Give columns new types. Rows are written again, except where the old values are valid as they are."""
+    columns: dict[int, Retyped] = {}
+    for command in commands:
+        found = _retyped(ddl, table, command)
+        if found.old.id in columns:
+            raise QueryError(f'cannot alter type of column "{found.old.name}" twice', "0A000")
+        columns[found.old.id] = found
+    for column in columns.values():
+        _check_not_generated_from(ddl, table, column.old)
+        _check_no_views(ddl, table, column.old)
+    refuse_stored(ddl, table)
+    new = table
+    for column in columns.values():
+        new = build.replace_column(new, column.new)
+        _check_default(ddl, column.new)
+    check_not_member(ddl, table, new.columns)
+    new = _rebound(ddl, table, new)
+    new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
+    keys = _foreign_keys(ddl, new, columns)
+    written = {i: column for i, column in columns.items() if not column.kept}
+    if not written:
+        await ddl.lock_exclusively(table)
+        new = replace(new, version=new.version + 1)
+        await ddl.put(new)
+    else:
+        placed = {part.column_id for part in table.indexes[0].columns}
+        if any(i in placed and is_volatile(column.value) for i, column in written.items()):
+            await ddl.lock_exclusively(table)  # a row's new place could not be found again
+        values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
+        new = await rewrite_columns(ddl, table, new, values)
+    await retext_statistics(ddl, new, new)
+    for column in columns.values():
+        _check_no_views(ddl, table, column.old)  # none was made before the table was locked exclusively
+        if column.new.identity and column.new.type_oid != column.old.type_oid:
+            await _retype_sequence(ddl, new, column.new)
+    await _verify(ddl, new, keys)
+    return new
+
+
+def read_by_using(commands: list[Node]) -> list[Node]:
+    """The DROP COLUMN commands whose columns a USING of the same statement may read. They wait for the new types."""
+    retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
+    read = set(_names_in([command["def"]["ColumnDef"].get("raw_default") for command in retyped]))
+    return [command for command in commands if command["subtype"] == "AT_DropColumn" and command["name"] in read]
+
+
+def _names_in(node: object) -> Iterator[str]:
+    """The names in the column references of a parse tree."""
+    if isinstance(node, dict):
+        yield from (
+            field["String"]["sval"] for field in node.get("ColumnRef", {}).get("fields", []) if "String" in field
+        )
+        node = list(node.values())
+    for child in node if isinstance(node, list) else ():
+        yield from _names_in(child)
+
+
+def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
+    value = evaluator(ddl, table, column.value)
+    return Taken(value) if column.assigned and is_convertible(column.old, column.new) else value
+
+
+def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
+    column = build.existing_column(table, command["name"])
+    check_not_in_key(ddl, table, column, "alter")
+    node = command["def"]["ColumnDef"]
+    type_oid, typmod, domain = column_type(ddl, node["typeName"], column.name)
+    if column.generated is not None and "raw_default" in node:
+        raise QueryError(
+            "cannot specify USING when altering type of generated column",
+            "42611",
+            detail=f'Column "{column.name}" is a generated column.',
+        )
+    if column.id in table.sharding.shard_key:
+        raise unsupported(f'changing the type of shard_key column "{column.name}"')
+    collation = check_collation(ddl, node["collClause"], type_oid) if "collClause" in node else ""
+    changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
+    if column.identity and type_oid not in (20, 21, 23):
+        raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
+    value = _conversion(ddl, table, changed, node)
+    return Retyped(
+        column, changed, value, "raw_default" not in node and _same_values(column, changed), "raw_default" not in node
+    )
+
+
+def _check_no_views(ddl: Ddl, table: Table, column: Column) -> None:
+    check_no_policy(table, column.id, column.name, [other for other in ddl.catalog.tables() if other.policies])
+    for relation, view in sorted(ddl.catalog.queries(), key=lambda item: item[0].id):
+        if (table.id, column.id) in view.depends_on_columns:
+            raise QueryError(
+                "cannot alter type of a column used by a view or rule",
+                "0A000",
+                detail=f'rule _RETURN on {describe(ddl, relation)} depends on column "{column.name}"',
+            )
+
+
+def _check_not_generated_from(ddl: Ddl, table: Table, column: Column) -> None:
+    for other in build.visible_columns(table):
+        if other.generated is not None and column.id in columns_of(expressions.bind(ddl, table, other.generated)):
+            raise QueryError(
+                "cannot alter type of a column used by a generated column",
+                "0A000",
+                detail=f'Column "{column.name}" is used by generated column "{other.name}".',
+            )
+
+
+def _conversion(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expression:
+    """The new value of a row's column: USING, or the old value, assigned to the new type."""
+    using = node.get("raw_default")
+    display = format_type(column.type_oid)
+    quoted = quote_identifier(column.name)
+    bound = expressions.assigned(ddl, table, column, parse_expression(quoted) if using is None else using)
+    if bound is not None:
+        return expressions.of_domain(ddl, bound, column.domain)
+    if using is not None:
+        raise QueryError(
+            f'result of USING clause for column "{column.name}" cannot be cast automatically to type {display}',
+            "42804",
+            hint="You might need to add an explicit cast.",
+        )
+    target = format_type(column.type_oid, column.typmod)
+    raise QueryError(
+        f'column "{column.name}" cannot be cast automatically to type {display}',
+        "42804",
+        hint=f'You might need to specify "USING {quoted}::{target}".',
+    )
+
+
+def _same_values(old: Column, new: Column) -> bool:
+    """Whether every value of the old type is stored alike and valid in the new one."""
+    if new.domain not in (0, old.domain):
+        return False
+    texts = {25, 1043}
+    if old.type_oid in texts and new.type_oid in texts:
+        return new.typmod < 0 or (old.type_oid == new.type_oid and 0 <= old.typmod <= new.typmod)
+    return (old.type_oid, old.typmod) == (new.type_oid, new.typmod)
+
+
+async def _retype_sequence(ddl: Ddl, table: Table, column: Column) -> None:
+    """An identity column's sequence counts in the column's type."""
+    sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+    name = {20: "int8", 21: "int2", 23: "int4"}[column.type_oid]
+    type_name = {"TypeName": {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": name}}]}}
+    await change_sequence(ddl, sequence, [{"DefElem": {"defname": "as", "arg": type_name}}])
+
+
+# ---- what is defined over the columns ------------------------------------------------------------
+
+
+def _check_default(ddl: Ddl, column: Column) -> None:
+    if column.default is None or column.generated is not None:
+        return
+    try:
+        bind_default(column.default, column, expressions.environment(ddl))
+    except QueryError:
+        raise QueryError(
+            f'default for column "{column.name}" cannot be cast automatically to type {format_type(column.type_oid)}',
+            "42804",
+        ) from None
+
+
+def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
+    """The new table's checks and indexes, bound over the new types."""
+    types = {column.id: column.type_oid for column in new.columns}
+
+    def text(stored: str) -> str:
+        return expressions.rewritten(ddl, new, new, stored)
+
+    def part(index: Index, before: IndexColumn) -> IndexColumn:
+        after = before
+        if before.expression is None:
+            after = replace(before, type_oid=types[before.column_id])
+        elif index.name:
+            bound = expressions.bind(ddl, new, before.expression)
+            after = replace(before, expression=text(before.expression), type_oid=bound.type)
+        if after.type_oid != before.type_oid:
+            build.require_order(after.type_oid, index.method)
+            if index.method not in ("btree", "hash") and not after.operator_class:
+                require_class(index.method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
+            if after.operator_class:
+                named = class_named(index.method, after.operator_class, after.type_oid)
+                if named == default_class(index.method, after.type_oid):
+                    after = replace(after, operator_class="")
+        if before.expression is None and not index.inverted:
+            kept = next(column.collation for column in new.columns if column.id == before.column_id)
+            if bool(before.sort_keys) != is_loose(before.collation or kept):
+                raise unsupported(
+                    f'a change to or from a nondeterministic collation while index "{index.name}" has the column',
+                    hint="Drop the index, and create it again afterwards.",
+                )
+        shown = before.collation or collation_below(old, before)
+        if before.collation and shown == (collation_below(new, after) or "default"):
+            after = replace(after, collation="")
+        return after
+
+    return replace(
+        new,
+        checks=tuple(replace(c, expression=text(c.expression)) for c in new.checks),
+        indexes=tuple(
+            replace(
+                index,
+                predicate=None if index.predicate is None else text(index.predicate),
+                columns=tuple(part(index, item) for item in index.columns),
+            )
+            for index in new.indexes
+        ),
+    )
+
+
+# ---- foreign keys --------------------------------------------------------------------------------
+
+
+def _foreign_keys(ddl: Ddl, new: Table, columns: dict[int, Retyped]) -> list[tuple[int, ForeignKey]]:
+    """(table, foreign key) of those to verify again. Raises: 42804 when a key compares its columns no longer."""
+    found: list[tuple[int, ForeignKey]] = []
+    sources = {oid: ddl.catalog.table_by_id(oid) for oid in {new.id, *new.referenced_by}}
+    sources[new.id] = new
+    for source in filter(None, sources.values()):
+        for key in source.foreign_keys:
+            own = {*key.columns} if source.id == new.id else set()
+            theirs = {*key.target_columns} if key.target == new.id else set()
+            changed = (own | theirs) & columns.keys()
+            if not changed:
+                continue
+            target = new if key.target == new.id else ddl.catalog.table_by_id(key.target)
+            assert target is not None, "a referenced table cannot be dropped alone"
+            check_comparable(source, key, target)
+            if key.validated and not all(columns[i].kept for i in changed):
+                found.append((source.id, key))
+    return found
+
+
+async def _verify(ddl: Ddl, table: Table, keys: list[tuple[int, ForeignKey]]) -> None:
+    for source_id, key in keys:
+        for oid in {source_id, key.target} - {table.id}:
+            other = ddl.catalog.table_by_id(oid)
+            assert other is not None, "tables with a foreign key cannot be dropped alone"
+            await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
+        source, target = ddl.catalog.table_by_id(source_id), ddl.catalog.table_by_id(key.target)
+        assert source is not None, "it is locked"
+        assert target is not None, "it is locked"
+        await verify_foreign_key(ddl, source, key, target)

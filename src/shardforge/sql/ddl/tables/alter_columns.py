@@ -1,0 +1,294 @@
+"""ALTER TABLE's commands on columns.
+
+Adding a column with a constant default, and dropping one, change only the descriptor: a new row layout is added, and
+older rows read the column's `missing` value. A volatile default, an identity, a generated column and a change of type
+rewrite the rows. Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import bind_default
+from shardforge.sql.bind.tables import column_default
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import (
+    Evaluate,
+    contains_nulls,
+    evaluate,
+    evaluator,
+    has_rows,
+    verify_check,
+    verify_not_null,
+)
+from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.dependencies import Dependents, describe
+from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.drop.statements import remove
+from shardforge.sql.ddl.sequence_ddl import change_sequence
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
+from shardforge.sql.ddl.tables.definition import ColumnDefinition, Definition, read_column
+from shardforge.sql.ddl.tables.drop_column import remove_column
+from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
+from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
+from shardforge.sql.ddl.views.query import DependentViews
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.stored.expressions import is_volatile
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.registry import is_row_type, output_function
+from shardforge.storedtypes import element_of
+
+
+async def _put(ddl: Ddl, table: Table) -> Table:
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+# ---- ADD COLUMN ----------------------------------------------------------------------------------
+
+
+async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ADD COLUMN [IF NOT EXISTS], with its constraints."""
+    node = command["def"]["ColumnDef"]
+    if command.get("missing_ok") and build.column_named(table, node["colname"]) is not None:
+        ddl.notice(
+            f'column "{node["colname"]}" of relation "{table.name}" already exists, skipping',
+            "42701",
+        )
+        return table
+    definition = Definition()
+    wanted = read_column(ddl, node, table.name, definition)
+    extras = build.Extras()
+    before = table
+    table = await build.add_column(ddl, table, wanted, extras)
+    table = build.add_generated(ddl, table, wanted)
+    check_not_member(ddl, before, table.columns)
+    column = build.existing_column(table, wanted.name)
+    if column.default is not None or column.generated is not None or column.identity:
+        refuse_stored(ddl, before)  # stored rows of the type would not get the value
+    await ddl.put(*extras.sequences)
+    views = await DependentViews.of(ddl, table.id, columns=(), added=column.name)
+    async with values_follow(ddl, before, fields_of(table)):
+        table = await _store_column(ddl, before, table, wanted)
+    await views.renew(ddl)
+    for check in definition.checks:
+        table = await build.add_check(ddl, table, check)
+        await verify_check(ddl, table, table.checks[-1])
+        table = await _put(ddl, table)
+    for key in definition.keys:
+        table = await add_key(ddl, table, key)
+    for foreign_key in definition.foreign_keys:
+        table = await add_foreign_key(ddl, table, foreign_key)
+    return table
+
+
+async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefinition) -> Table:
+    """Give existing rows their value of the new column, by its `missing` text or by writing them again."""
+    column = build.existing_column(new, wanted.name)
+    new = replace(new, layouts=(*new.layouts, build.row_layout(new)))
+    value = _new_value(ddl, old, new, column)
+    if value is not None and (not value.constant or is_row_type(element_of(column.type_oid) or column.type_oid)):
+        return await rewrite_columns(ddl, old, new, {column.id: value.function})
+    await ddl.lock_exclusively(old)
+    missing = None
+    if value is not None and (not column.domain or await has_rows(ddl, old)):
+        missing = await evaluate(ddl, value.function, ())
+    if missing is None:
+        if column.not_null and await has_rows(ddl, old):
+            raise contains_nulls(ddl, new, column.name)
+        return await _put(ddl, new)
+    text = output_function(column.type_oid, STORED_TEXT)(missing)
+    return await _put(ddl, build.replace_column(new, replace(column, missing=text)))
+
+
+class _NewValue(NamedTuple):
+    """How to get a new column's value from an old row, and whether it is the same for all rows."""
+
+    function: Evaluate
+    constant: bool
+
+
+def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | None:
+    """None: NULL."""
+    if column.generated is not None:
+        bound = expressions.assigned(ddl, old, column, parse_expression(column.generated))
+        assert bound is not None, "checked when the expression was accepted"
+        bound = expressions.of_domain(ddl, bound, column.domain)
+        return _NewValue(evaluator(ddl, old, bound), constant=False)
+    if column.identity:
+        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (new.id, column.id))
+        text = build.next_value_of(sequence)
+    else:
+        text = column_default(column, ddl.catalog) or ("NULL" if column.domain else "")
+        if not text:
+            return None
+    bound = expressions.of_domain(ddl, bind_default(text, column, expressions.environment(ddl)), column.domain)
+    return _NewValue(evaluator(ddl, old, bound), constant=not is_volatile(bound))
+
+
+# ---- DROP COLUMN ---------------------------------------------------------------------------------
+
+
+async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP COLUMN [IF EXISTS] [CASCADE]: its indexes and constraints go with it."""
+    name = command["name"]
+    column = build.column_named(table, name)
+    if column is None:
+        if name in build.SYSTEM_COLUMNS:
+            raise QueryError(f'cannot drop system column "{name}"', "0A000")
+        if not command.get("missing_ok"):
+            raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
+        ddl.notice(f'column "{name}" of relation "{table.name}" does not exist, skipping')
+        return table
+    check_not_in_key(ddl, table, column, "drop")
+    cascade = command.get("behavior") == "DROP_CASCADE"
+    plan = DropPlan()
+    plan.columns[table.id, column.id] = (table, column)
+    Dependents(ddl, plan).expand()
+    dependent = expressions.generated_from(ddl, table, column)
+    what = f"column {name} of {describe(ddl, table)}"
+    for other in dependent:
+        plan.reports.append((f"column {other.name} of {describe(ddl, table)}", what))
+    settle(ddl, plan, what, cascade=cascade)
+    await remove(ddl, plan)
+    for gone in (column, *dependent):
+        table = await remove_column(ddl, _current(ddl, table), gone)
+    return table
+
+
+def _current(ddl: Ddl, table: Table) -> Table:
+    found = ddl.catalog.table_by_id(table.id)
+    assert found is not None, "the table is locked"
+    return found
+
+
+# ---- defaults, NOT NULL, identity ----------------------------------------------------------------
+
+
+async def set_default(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET DEFAULT and DROP DEFAULT."""
+    return await _put(ddl, with_default(ddl, table, command))
+
+
+def with_default(ddl: Ddl, table: Table, command: Node) -> Table:
+    """The table with another default, or none, for a column."""
+    column = build.existing_column(table, command["name"])
+    if column.identity:
+        raise QueryError(
+            f'column "{column.name}" of relation "{table.name}" is an identity column',
+            "42601",
+            hint="" if "def" in command else "Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead.",
+        )
+    if column.generated is not None:
+        raise QueryError(
+            f'column "{column.name}" of relation "{table.name}" is a generated column',
+            "42601",
+            hint="" if "def" in command else "Use ALTER TABLE ... ALTER COLUMN ... DROP EXPRESSION instead.",
+        )
+    default = None
+    if "def" in command:
+        default = expressions.default(ddl, table, column, command["def"])
+    return build.replace_column(table, replace(column, default=default))
+
+
+async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET NOT NULL, verified over the rows."""
+    column = build.existing_column(table, command["name"])
+    if column.not_null:
+        return table
+    await verify_not_null(ddl, table, column.id, column.name)
+    return await _put(ddl, build.replace_column(table, replace(column, not_null=True)))
+
+
+async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP NOT NULL. Raises: 42P16 for a primary key column, 42601 for an identity column."""
+    column = build.existing_column(table, command["name"])
+    if column.identity:
+        raise QueryError(f'column "{column.name}" of relation "{table.name}" is an identity column', "42601")
+    key = build.primary_key(table)
+    if key is not None and any(part.column_id == column.id for part in key.columns):
+        raise QueryError(f'column "{column.name}" is in a primary key', "42P16")
+    if any(part.column_id == column.id for index in table.indexes if index.replica_identity for part in index.columns):
+        raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
+    return await _put(ddl, build.replace_column(table, replace(column, not_null=False)))
+
+
+async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP EXPRESSION [IF EXISTS]: the stored values stay."""
+    column = build.existing_column(table, command["name"])
+    if column.generated is None:
+        text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
+        if not command.get("missing_ok"):
+            raise QueryError(text, "55000")
+        ddl.notice(text + ", skipping")
+        return table
+    return await _put(ddl, build.replace_column(table, replace(column, generated=None)))
+
+
+async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ADD GENERATED ... AS IDENTITY."""
+    column = build.existing_column(table, command["name"])
+    node = command["def"]["Constraint"]
+    place = f'column "{column.name}" of relation "{table.name}"'
+    if column.type_oid not in (20, 21, 23):
+        raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
+    if not column.not_null:
+        raise QueryError(f"{place} must be declared NOT NULL before identity can be added", "55000")
+    if column.identity:
+        raise QueryError(f"{place} is already an identity column", "55000")
+    if column.default is not None:
+        raise QueryError(f"{place} already has a default value", "55000")
+    wanted = ColumnDefinition(
+        column.name,
+        column.type_oid,
+        -1,
+        identity=node["generated_when"],
+        identity_options=node.get("options", []),
+    )
+    sequence = await build.owned_sequence(ddl, table, wanted, column.id, build.Extras())
+    await ddl.put(sequence)
+    changed = replace(column, identity=node["generated_when"])
+    return await _put(ddl, build.replace_column(table, changed))
+
+
+async def set_identity(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET GENERATED, RESTART and sequence options of an identity column."""
+    column = build.existing_column(table, command["name"])
+    if not column.identity:
+        raise QueryError(f'column "{column.name}" of relation "{table.name}" is not an identity column', "55000")
+    options = command["def"]["List"]["items"]
+    others = []
+    for option in options:
+        element = option["DefElem"]
+        if element["defname"] == "generated":
+            column = replace(column, identity=chr(element["arg"]["Integer"]["ival"]))
+        else:
+            others.append(option)
+    if others:
+        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+        await change_sequence(ddl, sequence, others)
+    return await _put(ddl, build.replace_column(_current(ddl, table), column))
+
+
+async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP IDENTITY [IF EXISTS]."""
+    column = build.existing_column(table, command["name"])
+    if not column.identity:
+        text = f'column "{column.name}" of relation "{table.name}" is not an identity column'
+        if not command.get("missing_ok"):
+            raise QueryError(text, "55000")
+        ddl.notice(text + ", skipping")
+        return table
+    sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+    table = await _put(ddl, build.replace_column(table, replace(column, identity="")))
+    plan = DropPlan()
+    plan.relations[sequence.id] = sequence
+    await remove(ddl, plan)
+    return _current(ddl, table)

@@ -1,0 +1,243 @@
+"""ALTER TABLE's commands on constraints.
+
+A primary key is where rows live: adding or dropping one rewrites the table's storage. Every other constraint is
+verified over the rows that are there, unless NOT VALID. Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import (
+    Check,
+    Index,
+    Sharding,
+    Table,
+)
+from shardforge.sql.catalog.inheritance import Descent
+from shardforge.sql.ddl.backfill.by_rows import (
+    build_index,
+    keep_referenced,
+    verify_check,
+    verify_foreign_key,
+    verify_not_null,
+)
+from shardforge.sql.ddl.backfill.conversion import copied_columns
+from shardforge.sql.ddl.backfill.rewrite import rewrite
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.drop_index import forget_reference, remove_index
+from shardforge.sql.ddl.indexes.exclusions import add_exclusion
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import (
+    CheckDefinition,
+    Definition,
+    ForeignKeyDefinition,
+    KeyDefinition,
+    read_constraint,
+)
+from shardforge.sql.ddl.tables.inheritance import check_descent, with_check_descent
+from shardforge.sql.ddl.tables.storage_options import read_options
+
+
+async def _put(ddl: Ddl, table: Table) -> Table:
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ADD [CONSTRAINT name] PRIMARY KEY | UNIQUE | CHECK | FOREIGN KEY [NOT VALID] | EXCLUDE."""
+    definition = Definition()
+    read_constraint(command["def"]["Constraint"], definition)
+    if not definition.foreign_keys and not any(key.primary for key in definition.keys):
+        table = await ddl.lock_exclusively(table)
+    for key in definition.keys:
+        table = await add_key(ddl, table, key)
+    for check in definition.checks:
+        table = await _put(ddl, await _with_check(ddl, table, check))
+    for foreign_key in definition.foreign_keys:
+        table = await add_foreign_key(ddl, table, foreign_key)
+    for exclusion in definition.exclusions:
+        table = await add_exclusion(ddl, table, exclusion)
+    return table
+
+
+async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+    """The table with a new CHECK. One that it has only inherited so far becomes its own as well."""
+    if any(check.name == wanted.name and not check_descent(table, check).local for check in table.checks):
+        own = build.merge_check(ddl, table, await build.new_check(ddl, table, wanted))
+        return with_check_descent(table, own, Descent(check_descent(table, own).parents))
+    table = await build.add_check(ddl, table, wanted)
+    if wanted.validated:
+        await verify_check(ddl, table, table.checks[-1])
+    return table
+
+
+async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition) -> Table:
+    """ADD FOREIGN KEY, verified over the rows unless NOT VALID."""
+    extras = build.Extras()
+    await build.add_foreign_key(ddl, table, wanted, extras)  # checks names before locking
+    for target in extras.targets.values():
+        await keep_referenced(ddl, target)
+    extras = build.Extras()
+    table = await build.add_foreign_key(ddl, table, wanted, extras)
+    key = table.foreign_keys[-1]
+    target = extras.targets.get(key.target, table)
+    if wanted.validated:
+        await verify_foreign_key(ddl, table, key, target)
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table, *extras.targets.values())
+    return table
+
+
+# ---- keys ----------------------------------------------------------------------------------------
+
+
+async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
+    """ADD PRIMARY KEY (rewrites the storage) or UNIQUE (builds an index, or takes an existing one)."""
+    read_options(wanted.options, index=True)
+    taken = None
+    if wanted.using_index is not None:
+        taken = _existing_index(ddl, table, wanted)
+        by_id = {c.id: c.name for c in table.columns}
+        wanted.columns = [by_id[part.column_id] for part in taken.columns]
+        wanted.include = [by_id[attnum] for attnum in taken.include]
+        wanted.nulls_not_distinct = taken.nulls_not_distinct
+        if wanted.name is not None and wanted.name != taken.name:
+            ddl.notice(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{taken.name}" to "{wanted.name}"')
+        wanted.name = wanted.name or taken.name
+        if not wanted.primary and not wanted.deferrable:
+            named = replace(taken, name=wanted.name, constraint=True, constraint_oid=await ddl.new_oid())
+            indexes = tuple(named if i.id == taken.id else i for i in table.indexes)
+            return await _put(ddl, replace(table, indexes=indexes))
+        table = await remove_index(ddl, table, taken)
+    if not wanted.primary or wanted.deferrable:
+        before = table
+        table = await build.add_key(ddl, table, wanted)
+        for column in table.columns:
+            if column.not_null and column not in before.columns:
+                await verify_not_null(ddl, before, column.id, column.name)
+        return await build_index(ddl, table, table.indexes[-1])
+    return await _add_primary_key(ddl, table, wanted)
+
+
+def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
+    if table.partitioning is not None:
+        raise QueryError("ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables", "0A000")
+    index = next((i for i in table.indexes if i.name == wanted.using_index), None)
+    if index is None:
+        raise QueryError(f'index "{wanted.using_index}" does not exist', "42704")
+    if index.constraint:
+        raise QueryError(f'index "{index.name}" is already associated with a constraint', "55000")
+    if index.state != "public":
+        raise QueryError(f'index "{index.name}" is not valid', "55000")
+    detail = "Cannot create a primary key or unique constraint using such an index."
+    if not index.unique:
+        raise QueryError(f'"{index.name}" is not a unique index', "42809", detail=detail)
+    if index.predicate is not None:
+        raise QueryError(f'"{index.name}" is a partial index', "42809", detail=detail)
+    if any(part.column_id == 0 for part in index.columns):
+        raise QueryError(f'index "{index.name}" contains expressions', "42809", detail=detail)
+    for number, part in enumerate(index.columns, start=1):
+        if part.descending or part.nulls_first or part.operator_class or part.collation:
+            message = f'index "{index.name}" column number {number} does not have default sorting behavior'
+            raise QueryError(message, "42809", detail=detail)
+    return index
+
+
+async def _add_primary_key(ddl: Ddl, old: Table, wanted: KeyDefinition) -> Table:
+    """Move the rows from the hidden row number to the primary key."""
+    if build.primary_key(old) is not None:
+        raise QueryError(f'multiple primary keys for table "{old.name}" are not allowed', "42P16")
+    bare = replace(old, columns=tuple(c for c in old.columns if not c.hidden), indexes=old.indexes[1:])
+    new = await build.add_key(ddl, bare, wanted)
+    new = replace(new, layouts=(build.row_layout(new),))
+    check_shard_key(new, new.sharding)
+    return await rewrite(ddl, old, new, copied_columns(old, new))
+
+
+def check_shard_key(table: Table, sharding: Sharding) -> None:
+    """42P16 unless the shard key is part of the primary key: it is part of every row's key."""
+    key = build.placing_key(table)
+    if key is None:
+        return
+    parts = {part.column_id for part in key.columns}
+    for column in table.columns:
+        if column.id in sharding.shard_key and column.id not in parts:
+            raise QueryError(f'shard_key column "{column.name}" must be part of the primary key', "42P16")
+
+
+async def drop_key(ddl: Ddl, table: Table, index: Index) -> Table:
+    """Drop a primary key or a unique constraint's index; rows of a table without key get row numbers."""
+    if not index.primary:
+        return await remove_index(ddl, table, index)
+    bare = replace(table, indexes=table.indexes[1:])
+    new = build.add_rowid(bare)
+    new = replace(new, layouts=(build.row_layout(new),))
+    return await rewrite(ddl, table, new, copied_columns(table, new))
+
+
+# ---- DROP and VALIDATE ---------------------------------------------------------------------------
+
+
+def without_check(table: Table, check: Check) -> Table:
+    """The table without one CHECK."""
+    return replace(table, checks=tuple(c for c in table.checks if c.oid != check.oid))
+
+
+async def remove_foreign_key(ddl: Ddl, table: Table, oid: int) -> Table:
+    """The table without one foreign key; its former target forgets it."""
+    gone = next(key for key in table.foreign_keys if key.oid == oid)
+    kept = tuple(key for key in table.foreign_keys if key.oid != oid)
+    table = await _put(ddl, replace(table, foreign_keys=kept))
+    await forget_reference(ddl, gone.target, table)
+    current = ddl.catalog.table_by_id(table.id)
+    assert current is not None, "the table is locked"
+    return current
+
+
+async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ALTER CONSTRAINT [NOT] DEFERRABLE [INITIALLY ...] of a foreign key."""
+    node = command["def"]["ATAlterConstraint"]
+    name = node["conname"]
+    if not any(key.name == name for key in table.foreign_keys):
+        if name in build.constraint_names(table):
+            raise QueryError(f'constraint "{name}" of relation "{table.name}" is not a foreign key constraint', "42809")
+        raise QueryError(f'constraint "{name}" of relation "{table.name}" does not exist', "42704")
+    if not node.get("alterDeferrability"):
+        raise unsupported("this form of ALTER CONSTRAINT")
+    deferrable, deferred = bool(node.get("deferrable")), bool(node.get("initdeferred"))
+    keys = tuple(
+        replace(key, deferrable=deferrable, initially_deferred=deferred) if key.name == name else key
+        for key in table.foreign_keys
+    )
+    return await _put(ddl, replace(table, foreign_keys=keys))
+
+
+async def switch_foreign_keys(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ENABLE and DISABLE TRIGGER ALL, which foreign keys are a part of."""
+    return await _put(ddl, replace(table, foreign_keys_off=command["subtype"] == "AT_DisableTrigAll"))
+
+
+async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
+    """VALIDATE CONSTRAINT of a NOT VALID check or foreign key."""
+    name = command["name"]
+    for check in table.checks:
+        if check.name == name:
+            await verify_check(ddl, table, check)
+            checks = tuple(replace(c, validated=True) if c.oid == check.oid else c for c in table.checks)
+            return await _put(ddl, replace(table, checks=checks))
+    for key in table.foreign_keys:
+        if key.name == name:
+            target = ddl.catalog.table_by_id(key.target)
+            assert target is not None, "a referenced table cannot be dropped alone"
+            await verify_foreign_key(ddl, table, key, target)
+            keys = tuple(replace(k, validated=True) if k.oid == key.oid else k for k in table.foreign_keys)
+            return await _put(ddl, replace(table, foreign_keys=keys))
+    if any(index.constraint and index.name == name for index in table.indexes):
+        raise QueryError(
+            f'constraint "{name}" of relation "{table.name}" is not a foreign key or check constraint',
+            "42809",
+        )
+    raise QueryError(f'constraint "{name}" of relation "{table.name}" does not exist', "42704")

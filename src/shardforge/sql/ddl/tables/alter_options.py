@@ -1,0 +1,174 @@
+"""ALTER TABLE ... SET and RESET (...): options are kept; where rows live is changed by rewriting them.
+
+Raises what CREATE TABLE raises for the same options, before any row is read.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import Index, Sequence, Sharding, Table
+from shardforge.sql.ddl.backfill.conversion import copied_columns
+from shardforge.sql.ddl.backfill.rewrite import rewrite
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
+from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of
+from shardforge.sql.types.registry import format_type
+from shardforge.sql.virtual.indexes import is_valid
+from shardforge.storedtypes import element_of, is_composite, range_of, subtype_of
+
+_PLACING: Final = frozenset({"shard_key", "sharding"})
+_NUMERIC: Final = 1700
+
+
+def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
+    """Where a table's rows live by these options. Raises: 42703, 42701, 22023, 42P16, 42704, 0A000."""
+    by_name = {column.name: column.id for column in build.visible_columns(table)}
+    sharding = sharding_of(options, by_name, ddl.store.default_sharding)
+    for column in table.columns:
+        if column.id in sharding.shard_key:
+            build.require_order(column.type_oid)
+            oid = column.type_oid
+            has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
+            if oid == _NUMERIC or has_parts:  # a key does not tell their end
+                raise unsupported(f"a shard_key of type {format_type(oid)}")
+    check_shard_key(table, sharding)
+    return sharding
+
+
+async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET and RESET (...). Of shard_key and sharding, the one that is set takes the place of the other.
+
+    Without either, rows live as the configuration says.
+    """
+    options = changed_options(table.options, command)
+    named = _PLACING & named_options(command)
+    if command["subtype"] == "AT_ResetRelOptions":
+        named &= {option.partition("=")[0] for option in table.options}
+    elif named:
+        options = {name: value for name, value in options.items() if name not in _PLACING - named}
+    new = replace(table, options=kept(options))
+    if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
+        new = replace(new, sharding=sharding)
+        return await rewrite(ddl, table, new, copied_columns(table, new))
+    return await _noted(ddl, new)
+
+
+async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET STATISTICS, SET STORAGE, and SET and RESET (...) of a column, which mean nothing here. Raises: 42703."""
+    if "name" not in command:
+        raise QueryError("cannot refer to non-index column by number", "0A000")
+    build.existing_column(table, command["name"])
+    return table
+
+
+def check_index_statistics(table: Table, index: Index, command: Node) -> None:
+    """Raises: 42703 or 0A000 unless ALTER INDEX ... SET STATISTICS is about an expression."""
+    if "name" in command:
+        return
+    number = int(command["num"])
+    attnums = [*(part.column_id for part in index.columns), *index.include]
+    if number > len(attnums):
+        raise QueryError(f'column number {number} of relation "{index.name}" does not exist', "42703")
+    for column in table.columns:
+        if column.id == attnums[number - 1]:
+            word = "included" if number > len(index.columns) else "non-expression"
+            message = f'cannot alter statistics on {word} column "{column.name}" of index "{index.name}"'
+            raise QueryError(message, "0A000")
+
+
+def index_named(ddl: Ddl, table: Table, name: str) -> Index:
+    """The table's index of this name. Raises: 42704, or 42809 for another relation."""
+    for index in build.public_indexes(table):
+        if index.name == name:
+            return index
+    if ddl.catalog.relation_in(schema_of(ddl, table), name) is not None:
+        raise QueryError(f'"{name}" is not an index for table "{table.name}"', "42809")
+    raise QueryError(f'index "{name}" for table "{table.name}" does not exist', "42704")
+
+
+def check_clusterable(ddl: Ddl, table: Table, name: str) -> None:
+    """Raises: 42704, 42809 or 0A000 unless the table could be ordered by the index of this name."""
+    index = index_named(ddl, table, name)
+    if index.method not in ("btree", "gist"):
+        message = f'cannot cluster on index "{name}" because access method does not support clustering'
+        raise QueryError(message, "0A000")
+    if index.predicate is not None:
+        raise QueryError(f'cannot cluster on partial index "{name}"', "0A000")
+    if not is_valid(ddl.catalog, table, index):
+        raise QueryError(f'cannot cluster on invalid index "{name}"', "0A000")
+
+
+async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
+    """CLUSTER ON, and SET WITHOUT CLUSTER, which names no index. Raises: 42704, 42809, 0A000."""
+    name = command.get("name")
+    if name is not None:
+        check_clusterable(ddl, table, name)
+    if table.partitioning is not None:
+        raise QueryError("cannot mark index clustered in partitioned table", "0A000")
+    indexes = tuple(replace(index, clustered=index.name == name) for index in table.indexes)
+    return await _noted(ddl, replace(table, indexes=indexes))
+
+
+async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET LOGGED and SET UNLOGGED. The rows of every table are logged. Raises: 42P16."""
+    unlogged = command["subtype"] == "AT_SetUnLogged"
+    if table.temporary_session:
+        raise QueryError(f'cannot change logged status of table "{table.name}" because it is temporary', "42P16")
+    if unlogged == table.unlogged:
+        return table
+    # A dump must load into PostgreSQL, where a logged table cannot refer to an unlogged one.
+    related = table.referenced_by if unlogged else [key.target for key in table.foreign_keys]
+    for other in map(ddl.catalog.table_by_id, related):
+        if other is not None and other.id != table.id and other.unlogged != unlogged:
+            new, old = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
+            message = f'could not change table "{table.name}" to {new} because it references {old} table'
+            raise QueryError(f'{message} "{other.name}"', "42P16")
+    for sequence in list(ddl.catalog.sequences()):
+        if sequence.owned_by is not None and sequence.owned_by[0] == table.id:
+            await set_sequence_logged(ddl, sequence, unlogged=unlogged)
+    return await _noted(ddl, replace(table, unlogged=unlogged))
+
+
+async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> None:
+    """SET LOGGED and SET UNLOGGED of a sequence, which is as durable either way. Raises: 42P16."""
+    if found.temporary_session:
+        raise QueryError(f'cannot change logged status of table "{found.name}" because it is temporary', "42P16")
+    sequence = await ddl.lock_exclusively(found)
+    await ddl.put(replace(sequence, unlogged=unlogged, version=sequence.version + 1))
+
+
+async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
+    """REPLICA IDENTITY. Change feeds do not depend on it. Raises: 42704, 42809, 0A000."""
+    node = command["def"]["ReplicaIdentityStmt"]
+    name = node.get("name")
+    if name is not None:
+        _check_identifies(table, index_named(ddl, table, name))
+    indexes = tuple(replace(index, replica_identity=index.name == name) for index in table.indexes)
+    return await _noted(ddl, replace(table, indexes=indexes, replica_identity=node["identity_type"]))
+
+
+def _check_identifies(table: Table, index: Index) -> None:
+    """Raises: 42809 or 0A000 unless the index has a key of its own for each row, at all times."""
+    if not index.admits_once:
+        raise QueryError(f'cannot use non-unique index "{index.name}" as replica identity', "42809")
+    attnums = [part.column_id for part in index.columns]
+    flaws = {"non-immediate": index.deferrable, "expression": 0 in attnums, "partial": index.predicate is not None}
+    for word, found in flaws.items():
+        if found:
+            raise QueryError(f'cannot use {word} index "{index.name}" as replica identity', "0A000")
+    for column in table.columns:
+        if column.id in attnums and not column.not_null:
+            message = f'index "{index.name}" cannot be used as replica identity because column "{column.name}"'
+            raise QueryError(f"{message} is nullable", "42809")
+
+
+async def _noted(ddl: Ddl, table: Table) -> Table:
+    changed = replace(table, version=table.version + 1)
+    await ddl.put(changed)
+    return changed

@@ -1,0 +1,320 @@
+"""ALTER TABLE (and ALTER INDEX, VIEW, SEQUENCE where they share its commands): commands in PostgreSQL's order.
+
+Commands run one after the other, drops first, added constraints last, each on the descriptor that the one before it
+left. Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATController and its passes).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.inheritance import has_children
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.alter_object import find_altered
+from shardforge.sql.ddl.backfill.by_rows import has_rows
+from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.names import find, range_var, refuse_kind, sql_words
+from shardforge.sql.ddl.privileges.policies import SWITCHES, switch_row_security
+from shardforge.sql.ddl.routines.triggers import ENABLED, enable_triggers
+from shardforge.sql.ddl.tables import alter_columns as columns
+from shardforge.sql.ddl.tables import alter_constraints as constraints
+from shardforge.sql.ddl.tables import alter_options as options
+from shardforge.sql.ddl.tables import typed_tables
+from shardforge.sql.ddl.tables.alter_column_type import alter_types, read_by_using
+from shardforge.sql.ddl.tables.alter_locks import lock_mode
+from shardforge.sql.ddl.tables.drop_constraint import drop_constraint
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.inherited_changes import add_parent, alter_family, drop_parent
+from shardforge.sql.ddl.tables.partition_changes import (
+    attach_index,
+    attach_partition,
+    before_detaching,
+    detach_partition,
+    for_partition,
+    passed_commands,
+)
+from shardforge.sql.ddl.tables.partition_rules import check_commands
+from shardforge.sql.ddl.tables.partitions import pass_on
+from shardforge.sql.ddl.tables.storage_options import changed_options, kept
+from shardforge.sql.ddl.usertypes.composite_types import alter_composite
+from shardforge.sql.ddl.views.options import alter_view_options
+from shardforge.sql.ddl.views.rules import ENABLED as RULES_ENABLED
+from shardforge.sql.ddl.views.rules import enable_rule
+
+_TYPE_PASS: Final = 1
+Command = Callable[[Ddl, Table, Node], Awaitable[Table]]
+
+_TAGS: Final = {
+    "OBJECT_TABLE": "ALTER TABLE",
+    "OBJECT_INDEX": "ALTER INDEX",
+    "OBJECT_VIEW": "ALTER VIEW",
+    "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
+    "OBJECT_SEQUENCE": "ALTER SEQUENCE",
+    "OBJECT_FOREIGN_TABLE": "ALTER FOREIGN TABLE",
+}
+
+
+async def _nothing(ddl: Ddl, table: Table, command: Node) -> Table:
+    return table
+
+
+_COMMANDS: Final[dict[str, tuple[int, Command]]] = {
+    "AT_DropColumn": (0, columns.drop_column),
+    "AT_DropConstraint": (0, drop_constraint),
+    "AT_DropNotNull": (0, columns.drop_not_null),
+    "AT_DropExpression": (0, columns.drop_expression),
+    "AT_DropIdentity": (0, columns.drop_identity),
+    "AT_AddColumn": (2, columns.add_column),
+    "AT_ColumnDefault": (3, columns.set_default),
+    "AT_SetNotNull": (3, columns.set_not_null),
+    "AT_AddIdentity": (3, columns.add_identity),
+    "AT_SetIdentity": (3, columns.set_identity),
+    "AT_AddConstraint": (4, constraints.add_constraint),
+    "AT_AlterConstraint": (5, constraints.alter_constraint),
+    "AT_ValidateConstraint": (5, constraints.validate_constraint),
+    "AT_SetRelOptions": (5, options.set_options),
+    "AT_ResetRelOptions": (5, options.set_options),
+    "AT_SetStatistics": (5, options.tune_column),
+    "AT_SetOptions": (5, options.tune_column),
+    "AT_ResetOptions": (5, options.tune_column),
+    "AT_SetStorage": (5, options.tune_column),
+    "AT_SetLogged": (5, options.set_logged),
+    "AT_SetUnLogged": (5, options.set_logged),
+    "AT_ClusterOn": (5, options.cluster_on),
+    "AT_DropCluster": (5, options.cluster_on),
+    "AT_DropOids": (5, _nothing),
+    "AT_ReplicaIdentity": (5, options.set_replica_identity),
+    "AT_AttachPartition": (5, attach_partition),
+    "AT_DetachPartition": (5, detach_partition),
+    "AT_AddOf": (5, typed_tables.add_type),
+    "AT_DropOf": (5, typed_tables.drop_type),
+    "AT_AddInherit": (5, add_parent),
+    "AT_DropInherit": (5, drop_parent),
+    **dict.fromkeys(ENABLED, (5, enable_triggers)),
+    **dict.fromkeys(SWITCHES, (5, switch_row_security)),
+    **dict.fromkeys(RULES_ENABLED, (5, enable_rule)),
+}
+_REWRITING: Final = frozenset(
+    {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
+)
+"""What may write the rows again, and then admits writers. Each locks the table exclusively by itself otherwise."""
+
+
+async def alter_table(ddl: Ddl, node: Node) -> str:
+    """ALTER TABLE [IF EXISTS], and the same commands on an index, view or sequence."""
+    if node.get("objtype") == "OBJECT_TYPE":
+        return await alter_composite(ddl, node, _alter_with_descendants)
+    found = find(ddl, node["relation"])
+    if isinstance(found, Table):
+        typed_tables.check_commands(found, [item["AlterTableCmd"] for item in node["cmds"]])
+    return await _alter_with_descendants(ddl, node)
+
+
+async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
+    found = find(ddl, node["relation"])
+    if isinstance(found, Table) and found.inheritance is not None:
+        return await alter_family(ddl, found, node, _alter)
+    if not isinstance(found, Table) or (found.partitioning is None and found.bound is None):
+        return await _alter(ddl, node)
+    only = not node["relation"].get("inh")
+    await check_commands(ddl, found, [item["AlterTableCmd"] for item in node["cmds"]], only=only)
+    tag = await _alter(ddl, node)
+    now = ddl.catalog.table_by_id(found.id)
+    if now is not None and now.partitioning is not None:
+        if only:  # the partitions lose the keys that their table has lost, and get none of its new ones
+            await pass_on(ddl, replace(found, indexes=(*found.indexes, *now.indexes)))
+        else:
+            await _alter_partitions(ddl, found, now, node)
+    return tag
+
+
+async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -> None:
+    """Carry the commands out on each partition, and give it what its table has got."""
+    commands = passed_commands(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
+    with ddl.permitted():
+        for partition in partitions_of(ddl.catalog, table) if commands else ():
+            known = await ddl.lock(partition, ddl.strongest_lock(table))
+            own = [{"AlterTableCmd": for_partition(table, known, command)} for command in commands]
+            inner = {**node, "relation": range_var(ddl.catalog, known), "cmds": own}
+            await _alter(ddl, inner)
+            now = ddl.catalog.table_by_id(partition.id)
+            if now is not None and now.partitioning is not None:
+                await _alter_partitions(ddl, known, now, inner)
+    await pass_on(ddl, before)
+
+
+async def _alter(ddl: Ddl, node: Node) -> str:
+    kind = node.get("objtype", "OBJECT_TABLE")
+    if kind not in _TAGS:
+        raise unsupported(f"ALTER {sql_words(kind)}")
+    commands = [item["AlterTableCmd"] for item in node["cmds"]]
+    found = find_altered(ddl, node, kind)
+    if found is None:
+        return _TAGS[kind]
+    if kind == "OBJECT_INDEX" and not isinstance(found, IndexRelation):
+        raise refuse_kind(found, "index")
+    if not isinstance(found, Table):
+        await _other_relation(ddl, found, commands)
+        return _TAGS[kind]
+    if found.query is not None:
+        _check_materialized(found, commands)
+    for command in commands:
+        if command["subtype"] not in _COMMANDS and command["subtype"] not in ("AT_ChangeOwner", "AT_AlterColumnType"):
+            raise unsupported(f"ALTER TABLE ... {_action(command['subtype'])}")
+    mode = lock_mode(commands)
+    if mode is TableLockMode.ACCESS_EXCLUSIVE and await _admits_writers(ddl, found, commands):
+        mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
+    if commands[0]["subtype"] == "AT_DetachPartition":
+        await before_detaching(ddl, found, commands[0])
+    table = await ddl.lock(found, mode)
+    await refuse_in_use(ddl, table, "ALTER TABLE", with_partitions=bool(node["relation"].get("inh")))
+    if has_children(table) and not has_children(found):  # whom the commands concern, too
+        raise OutdatedError
+    retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
+    late = read_by_using(commands)
+    for command in sorted(commands, key=lambda one: (_TYPE_PASS, True) if one in late else (_pass(one), False)):
+        if command["subtype"] == "AT_AlterColumnType":
+            if command is retyped[0]:
+                table = await alter_types(ddl, table, retyped)
+        elif command["subtype"] == "AT_ChangeOwner":
+            table = await _change_owner(ddl, table, command)
+        else:
+            table = await _COMMANDS[command["subtype"]][1](ddl, table, command)
+        if table.policies or table.rules:  # which follow the names of columns
+            table = ddl.catalog.table_by_id(table.id) or table
+    return _TAGS[kind]
+
+
+_OF_MATERIALIZED: Final = frozenset(
+    {"AT_ChangeOwner", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_SetStorage", "AT_SetRelOptions"}
+    | {"AT_ResetRelOptions", "AT_DropCluster", "AT_ClusterOn", "AT_SetTableSpace"}
+)
+
+
+def _check_materialized(view: Table, commands: list[Node]) -> None:
+    for command in commands:
+        if command["subtype"] not in _OF_MATERIALIZED:
+            action = _action(command["subtype"])
+            raise QueryError(
+                f'ALTER action {action} cannot be performed on relation "{view.name}"',
+                "42809",
+                detail="This operation is not supported for materialized views.",
+            )
+
+
+def _pass(command: Node) -> int:
+    """When a command is carried out: drops come first, defaults after the types that they are for."""
+    subtype = command["subtype"]
+    if subtype == "AT_AlterColumnType":
+        return _TYPE_PASS
+    if subtype == "AT_ColumnDefault" and "def" not in command:
+        return 0
+    return _COMMANDS[subtype][0] if subtype in _COMMANDS else 5
+
+
+async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
+    """Whether the table is large, and its rows may be written again beside writers: they see none of a block's work."""
+    if len(commands) > 1 or commands[0]["subtype"] not in _REWRITING or not ddl.alone:
+        return False
+    return await has_rows(ddl, table, more_than=ROWS_UNDER_THE_LOCK)
+
+
+_ACTIONS: Final = {
+    "AT_AddInherit": "INHERIT",
+    "AT_DropInherit": "NO INHERIT",
+    "AT_AddOf": "OF",
+    "AT_DropOf": "NOT OF",
+    "AT_AddIdentity": "ALTER COLUMN ... ADD IDENTITY",
+    "AT_AlterColumnGenericOptions": "ALTER COLUMN ... OPTIONS",
+    "AT_AlterColumnType": "ALTER COLUMN ... SET DATA TYPE",
+    "AT_ColumnDefault": "ALTER COLUMN ... SET DEFAULT",
+    "AT_DropExpression": "ALTER COLUMN ... DROP EXPRESSION",
+    "AT_DropIdentity": "ALTER COLUMN ... DROP IDENTITY",
+    "AT_DropNotNull": "ALTER COLUMN ... DROP NOT NULL",
+    "AT_ResetOptions": "ALTER COLUMN ... RESET",
+    "AT_SetCompression": "ALTER COLUMN ... SET COMPRESSION",
+    "AT_SetExpression": "ALTER COLUMN ... SET EXPRESSION",
+    "AT_SetIdentity": "ALTER COLUMN ... SET",
+    "AT_SetNotNull": "ALTER COLUMN ... SET NOT NULL",
+    "AT_SetOptions": "ALTER COLUMN ... SET",
+    "AT_SetStatistics": "ALTER COLUMN ... SET STATISTICS",
+    "AT_SetStorage": "ALTER COLUMN ... SET STORAGE",
+    "AT_ChangeOwner": "OWNER TO",
+    "AT_DetachPartitionFinalize": "DETACH PARTITION ... FINALIZE",
+    "AT_DropCluster": "SET WITHOUT CLUSTER",
+    "AT_DropOids": "SET WITHOUT OIDS",
+    "AT_GenericOptions": "OPTIONS",
+    "AT_ResetRelOptions": "RESET",
+    "AT_SetRelOptions": "SET",
+    "AT_SetTableSpace": "SET TABLESPACE",
+    "AT_SetUnLogged": "SET UNLOGGED",
+}
+"""The commands whose words in SQL are not those of their parse node."""
+
+
+def _action(subtype: str) -> str:
+    """A command in SQL's words."""
+    words = "".join(f" {c}" if c.isupper() else c for c in subtype.replace("Trig", "Trigger").removeprefix("AT_"))
+    return _ACTIONS.get(subtype) or words.strip().upper()
+
+
+async def _change_owner(ddl: Ddl, table: Table, command: Node) -> Table:
+    owner = ddl.role(command["newowner"]).id
+    owned = [
+        replace(s, owner=owner, version=s.version + 1)
+        for s in ddl.catalog.sequences()
+        if s.owned_by is not None and s.owned_by[0] == table.id
+    ]
+    changed = replace(table, owner=owner, version=table.version + 1)
+    await ddl.put(changed, *owned)
+    return changed
+
+
+async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, commands: list[Node]) -> None:
+    for command in commands:
+        subtype = command["subtype"]
+        if isinstance(found, IndexRelation) and subtype == "AT_AttachPartition":
+            await attach_index(ddl, found, command)
+        elif isinstance(found, IndexRelation):
+            await _alter_index(ddl, found, command)
+        elif subtype == "AT_ChangeOwner":
+            relation: Any = await ddl.lock_exclusively(found)
+            await ddl.put(replace(relation, owner=ddl.role(command["newowner"]).id, version=relation.version + 1))
+        elif isinstance(found, Sequence) and subtype in ("AT_SetLogged", "AT_SetUnLogged"):
+            await options.set_sequence_logged(ddl, found, unlogged=subtype == "AT_SetUnLogged")
+        elif isinstance(found, View) and subtype == "AT_ColumnDefault":
+            view = await ddl.lock_exclusively(found)
+            columns_now = columns.with_default(ddl, view.as_table(), command).columns
+            await ddl.put(replace(view, columns=columns_now, version=view.version + 1))
+        elif isinstance(found, View) and subtype in ("AT_SetRelOptions", "AT_ResetRelOptions"):
+            await alter_view_options(ddl, found, command)
+        else:
+            raise QueryError(
+                f'ALTER action {_action(subtype)} cannot be performed on relation "{found.name}"',
+                "42809",
+                detail=f"This operation is not supported for {type(found).__name__.lower()}s.",
+            )
+
+
+async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
+    if command["subtype"] == "AT_SetStatistics":
+        options.check_index_statistics(found.table, found.index, command)
+        return
+    if command["subtype"] not in ("AT_SetRelOptions", "AT_ResetRelOptions"):
+        raise unsupported(f"ALTER INDEX ... {_action(command['subtype'])}")
+    table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    indexes = tuple(
+        replace(index, options=kept(changed_options(index.options, command, index=True)))
+        if index.id == found.id
+        else index
+        for index in table.indexes
+    )
+    await ddl.put(replace(table, indexes=indexes, version=table.version + 1))

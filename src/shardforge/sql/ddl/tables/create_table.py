@@ -1,0 +1,228 @@
+"""CREATE TABLE, and the table of CREATE TABLE AS and SELECT INTO.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (DefineRelation), src/backend/parser/parse_utilcmd.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import TableId
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.descriptors import Schema, Sharding, Table
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.exclusions import with_exclusion
+from shardforge.sql.ddl.indexes.statistics import copy_statistics
+from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
+from shardforge.sql.ddl.tables import partitions
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_options import sharding_for
+from shardforge.sql.ddl.tables.definition import (
+    ColumnDefinition,
+    Definition,
+    output_collation,
+    read_column,
+    read_column_options,
+    read_constraint,
+)
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.inheritance import merge, read_parents, settled, tell_parents
+from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
+from shardforge.sql.ddl.tables.partition_keys import check_indexes
+from shardforge.sql.ddl.tables.partition_rules import check_persistence
+from shardforge.sql.ddl.tables.storage_options import kept, read_options
+from shardforge.sql.ddl.tables.typed_tables import table_type
+from shardforge.sql.ddl.types import require_storable
+from shardforge.sql.types.registry import type_by_oid
+
+Options = dict[str, Any]
+
+
+async def create_table(ddl: Ddl, node: Node) -> str:
+    """CREATE [TEMP] TABLE [IF NOT EXISTS]."""
+    _refuse(node)
+    relation = node["relation"]
+    schema = await creation_schema(ddl, relation)
+    name = checked_name(relation["relname"])
+    if not await free_or_skip(ddl, schema, name, skip=bool(node.get("if_not_exists"))):
+        return "CREATE TABLE"
+    options = read_options(node.get("options", []))
+    definition = Definition()
+    parent = await _parent(ddl, node)
+    if parent is not None:
+        check_persistence(parent, temporary=bool(schema.temporary_session), verb="create")
+        partitions.inherited(parent, definition)
+    of_type = await table_type(ddl, node["ofTypename"]) if "ofTypename" in node else None
+    if of_type is not None:
+        definition.columns += map(ColumnDefinition.inherited, of_type.columns)
+    likes: list[tuple[Table, int]] = []
+    for element in node.get("tableElts", []):
+        match element:
+            case {"ColumnDef": column} if parent is not None:
+                read_column_options(column, name, definition, "partitions")
+            case {"ColumnDef": column} if of_type is not None:
+                read_column_options(column, name, definition, "typed tables")
+            case {"ColumnDef": column}:
+                read_column(ddl, column, name, definition)
+            case {"Constraint": constraint}:
+                read_constraint(constraint, definition)
+            case {"TableLikeClause": like}:
+                likes.append(await copy_like(ddl, like, definition))
+            case _:
+                raise unsupported("this element of CREATE TABLE")
+    parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
+    heritage = merge(ddl, parents, definition) if parents else None
+    table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
+    if heritage is not None:
+        table = await settled(ddl, table, heritage)
+    table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), of_type=of_type.id if of_type else 0)
+    for source, wanted in likes:
+        table = await finish_like(ddl, table, source, wanted)
+    check_indexes(table)
+    bound = None if parent is None else await partitions.read_bound(ddl, parent, name, node["partbound"])
+    await _write(ddl, table, extras)
+    for source, wanted in likes:
+        if wanted & STATISTICS:
+            await copy_statistics(ddl, source, table, comments=bool(wanted & COMMENTS))
+    if parent is not None and bound is not None:
+        await partitions.join(ddl, parent, table, bound, empty=True)
+    await tell_parents(ddl, table, parents)
+    return "CREATE TABLE"
+
+
+async def _parent(ddl: Ddl, node: Node) -> Table | None:
+    """The partitioned table of PARTITION OF."""
+    if "partbound" not in node:
+        return None
+    found = find_table(ddl, node["inhRelations"][0]["RangeVar"])
+    assert found is not None, "a missing table is an error here"
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
+    await refuse_in_use(ddl, found, "CREATE TABLE .. PARTITION OF")
+    return await ddl.lock_exclusively(found)
+
+
+def _refuse(node: Node) -> None:
+    if "accessMethod" in node and "partspec" in node:
+        raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
+    if node.get("accessMethod", "heap") != "heap":
+        raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
+    if node.get("tablespacename", "pg_default") != "pg_default":
+        raise QueryError(f'tablespace "{node["tablespacename"]}" does not exist', "42704")
+
+
+def _on_commit(schema: Schema, option: str | None) -> str:
+    """What becomes of a temporary table when a transaction commits. Raises: 42P16 for another table."""
+    if option not in (None, "ONCOMMIT_NOOP") and not schema.temporary_session:
+        raise QueryError("ON COMMIT can only be used on temporary tables", "42P16")
+    return {"ONCOMMIT_DROP": "drop", "ONCOMMIT_DELETE_ROWS": "delete"}.get(option or "", "")
+
+
+async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bool:
+    """Whether the name is free; a taken one is a notice with `skip`, else 42P07.
+
+    With `skip` the outcome of a transaction that is taking it is waited for.
+    """
+    if ddl.catalog.relation_in(schema, name) is None:
+        ddl.ensure_no_type(schema, name)
+        if not skip or await ddl.claim_name(schema, name):
+            return True
+    if not skip:
+        raise QueryError(f'relation "{name}" already exists', "42P07")
+    ddl.notice(f'relation "{name}" already exists, skipping', "42P07")
+    return False
+
+
+async def _build(
+    ddl: Ddl, schema: Schema, relation: Node, definition: Definition, options: Options, partition_by: Node | None = None
+) -> tuple[Table, build.Extras]:
+    """The descriptor of a new table."""
+    oid, row_type = await ddl.new_oid(), await ddl.new_row_type()
+    table = Table(
+        id=TableId(oid),
+        name=checked_name(relation["relname"]),
+        unlogged=relation.get("relpersistence") == "u",
+        schema_id=schema.id,
+        columns=(),
+        indexes=(),
+        sharding=Sharding("hash"),
+        layouts=(),
+        owner=ddl.owner,
+        type_oid=row_type,
+        array_type_oid=row_type + 1,
+        storage_id=oid,
+        options=kept(options),
+        temporary_session=schema.temporary_session,
+    )
+    extras = build.Extras()
+    seen: set[str] = set()
+    for column in definition.columns:
+        if column.name in seen:
+            raise QueryError(f'column "{column.name}" specified more than once', "42701")
+        seen.add(column.name)
+        table = await build.add_column(ddl, table, column, extras)
+    for column in definition.columns:
+        table = build.add_generated(ddl, table, column)
+    if partition_by is not None:
+        table = replace(table, partitioning=partitions.read_partitioning(ddl, table, partition_by))
+    inherited = {check.name for check in definition.checks if check.inherited}
+    for check in definition.checks:
+        if check.name in inherited and not check.inherited:
+            build.merge_check(ddl, table, await build.new_check(ddl, table, check))
+        else:
+            table = await build.add_check(ddl, table, check)
+    for key in sorted(definition.keys, key=lambda key: not key.primary):
+        if key.using_index is not None:
+            raise QueryError("cannot use an existing index in CREATE TABLE", "0A000")
+        read_options(key.options, index=True)
+        table = await build.add_key(ddl, table, key)
+    for exclusion in definition.exclusions:
+        table = await with_exclusion(ddl, table, exclusion)
+    table = replace(table, sharding=sharding_for(ddl, table, options))
+    if build.placing_key(table) is None:
+        table = build.add_rowid(table)
+    table = replace(table, layouts=(build.row_layout(table),))
+    for foreign_key in definition.foreign_keys:
+        table = await build.add_foreign_key(ddl, table, foreign_key, extras)
+    return table, extras
+
+
+async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
+    for target in extras.targets.values():
+        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)  # it is written back
+    await ddl.put(*extras.sequences, table, *extras.targets.values())
+
+
+async def create_table_for_query(
+    ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool
+) -> Table | None:
+    """The empty table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
+    _refuse(into)
+    relation = into["rel"]
+    schema = await creation_schema(ddl, relation)
+    name = checked_name(relation["relname"])
+    if not await free_or_skip(ddl, schema, name, skip=if_not_exists):
+        return None
+    given = strings(into.get("colNames", []))
+    if len(given) > len(columns):
+        raise QueryError("too many column names were specified", "42601")
+    definition = Definition()
+    for position, column in enumerate(columns):
+        column_name = given[position] if position < len(given) else column.name
+        type_oid = 25 if column.type == 705 else column.type
+        found = type_by_oid(type_oid)
+        if found.kind == "p":
+            raise QueryError(f'column "{column_name}" has pseudo-type {found.display}', "42P16")
+        require_storable(ddl, type_oid)
+        collation = output_collation(column)
+        definition.columns.append(ColumnDefinition(column_name, type_oid, column.typmod, collation=collation))
+    options = read_options(into.get("options", []))
+    table, extras = await _build(ddl, schema, relation, definition, options)
+    table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")))
+    await _write(ddl, table, extras)
+    return ddl.catalog.table_by_id(table.id)

@@ -1,0 +1,278 @@
+"""INHERITS: what a new table gets from its parents, merged with what it defines itself.
+
+Columns, their defaults and NOT NULL, and CHECKs come down; keys, foreign keys, identities and triggers do not.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (MergeAttributes, MergeCheckConstraint),
+src/backend/catalog/heap.c (MergeWithExistingConstraint).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Check, Column, Table
+from shardforge.sql.catalog.inheritance import Descent, Inheritance
+from shardforge.sql.catalog.object_names import collation_label
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, missing
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
+from shardforge.sql.types.registry import format_type
+
+
+@dataclass(slots=True)
+class Heritage:
+    """What a new table has from its parents, by name."""
+
+    parents: list[Table]
+    columns: dict[str, Descent] = field(default_factory=dict)
+    checks: dict[str, Descent] = field(default_factory=dict)
+    again: list[CheckDefinition] = field(default_factory=list)
+    """CHECKs of its own under names that a parent's have."""
+
+
+async def read_parents(ddl: Ddl, node: Node, *, temporary: bool) -> list[Table]:
+    """The tables of INHERITS, locked so that they keep their columns. Raises: 42809, 42P07, 42501."""
+    parents: list[Table] = []
+    if node.get("inhRelations") and "partspec" in node:
+        raise QueryError("cannot create partitioned table as inheritance child", "42P17")
+    for item in node.get("inhRelations", []):
+        found = find(ddl, item["RangeVar"])
+        if found is None:
+            raise missing(ddl, item["RangeVar"])
+        if not isinstance(found, Table) or found.query is not None:
+            raise QueryError(f'inherited relation "{found.name}" is not a table or foreign table', "42809")
+        check_parent(ddl, found, temporary=temporary)
+        parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        if any(parent.id == known.id for known in parents):
+            raise QueryError(f'relation "{parent.name}" would be inherited from more than once', "42P07")
+        parents.append(parent)
+    return parents
+
+
+def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
+    """Raise for a table that no other can inherit from, or not this user's."""
+    if found.partitioning is not None and found.bound is None:
+        raise QueryError(f'cannot inherit from partitioned table "{found.name}"', "42809")
+    if found.bound is not None:
+        raise QueryError(f'cannot inherit from partition "{found.name}"', "42809")
+    if found.temporary_session and not temporary:
+        raise QueryError(f'cannot inherit from temporary relation "{found.name}"', "42809")
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
+
+
+def merge(ddl: Ddl, parents: list[Table], into: Definition) -> Heritage:
+    """Put the parents' columns and CHECKs before those of the definition, each name once."""
+    found = Heritage(parents)
+    columns: dict[str, ColumnDefinition] = {}
+    conflicts: dict[str, str] = {}
+    for parent in parents:
+        for column in build.visible_columns(parent):
+            known = columns.get(column.name)
+            if known is None:
+                columns[column.name] = ColumnDefinition.inherited(column)
+                found.columns[column.name] = Descent(1, local=False)
+            else:
+                _merge_inherited(ddl, known, column, conflicts)
+                found.columns[column.name] = Descent(found.columns[column.name].parents + 1, local=False)
+    _merge_own(ddl, columns, into.columns, found, conflicts)
+    for name, message in conflicts.items():
+        word = "generation expression" if columns[name].generated_text is not None else "default"
+        raise QueryError(message, "42611", hint=f"To resolve the conflict, specify a {word} explicitly.")
+    into.columns[:] = columns.values()
+    _merge_checks(parents, into, found)
+    return found
+
+
+def _type(column: Column | ColumnDefinition) -> tuple[int, int, int]:
+    return column.type_oid, column.typmod, column.domain
+
+
+def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefinition, word: str) -> None:
+    """Raises: 42804, 42P21."""
+    if _type(known) != _type(other):
+        types = [format_type(one.domain or one.type_oid, one.typmod) for one in (known, other)]
+        message = f'{word} "{known.name}" has a type conflict'
+        raise QueryError(message, "42804", detail=f"{types[0]} versus {types[1]}")
+    if known.collation != other.collation:
+        names = [f'"{collation_label(ddl.catalog, one.collation or "default")}"' for one in (known, other)]
+        message = f'{word} "{known.name}" has a collation conflict'
+        raise QueryError(message, "42P21", detail=f"{names[0]} versus {names[1]}")
+
+
+def _merge_inherited(ddl: Ddl, known: ColumnDefinition, column: Column, conflicts: dict[str, str]) -> None:
+    """A column that two parents have. `conflicts`: what only the table's own definition can settle."""
+    ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
+    _check_alike(ddl, known, column, "inherited column")
+    if (known.generated_text is None) != (column.generated is None):
+        raise QueryError(f'inherited column "{column.name}" has a generation conflict', "42804")
+    known.not_null = known.not_null or column.not_null
+    if known.default_text is None:
+        known.default_text = column.default
+    elif column.default is not None and column.default != known.default_text:
+        conflicts[column.name] = f'column "{column.name}" inherits conflicting default values'
+    if column.generated != known.generated_text:
+        conflicts[column.name] = f'column "{column.name}" inherits conflicting generation expressions'
+
+
+def _merge_own(
+    ddl: Ddl,
+    columns: dict[str, ColumnDefinition],
+    own: list[ColumnDefinition],
+    found: Heritage,
+    conflicts: dict[str, str],
+) -> None:
+    """The columns that the table defines itself: those that a parent has stay where they are."""
+    places = {name: place for place, name in enumerate(columns)}
+    new: set[str] = set()
+    for place, column in enumerate(own):
+        known = columns.get(column.name)
+        if known is None:
+            columns[column.name] = column
+            new.add(column.name)
+            continue
+        if column.name in new or found.columns[column.name].local:
+            raise QueryError(f'column "{column.name}" specified more than once', "42701")
+        if places[column.name] == place:
+            ddl.notice(f'merging column "{column.name}" with inherited definition')
+        else:
+            detail = "User-specified column moved to the position of the inherited column."
+            ddl.notice(f'moving and merging column "{column.name}" with inherited definition', detail=detail)
+        _check_alike(ddl, known, column, "column")
+        has_default = column.default is not None or column.default_text is not None or column.serial
+        _check_generated(known, column, has_default=has_default)
+        column.not_null = column.not_null or known.not_null
+        if has_default or column.generated is not None or column.generated_text is not None:
+            conflicts.pop(column.name, None)
+        elif not column.identity:
+            column.default_text, column.generated_text = known.default_text, known.generated_text
+        columns[column.name] = column
+        found.columns[column.name] = Descent(found.columns[column.name].parents)
+
+
+def _check_generated(known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
+    """Raises: 42611."""
+    if known.generated_text is None:
+        return
+    if own.generated is not None or own.generated_text is not None:
+        raise QueryError(
+            f'child column "{own.name}" specifies generation expression',
+            "42611",
+            hint="Omit the generation expression in the definition of the child table column to inherit the"
+            " generation expression from the parent table.",
+        )
+    if has_default or own.identity:
+        word = "identity" if own.identity else "default"
+        raise QueryError(f'column "{own.name}" inherits from generated column but specifies {word}', "42611")
+
+
+def _merge_checks(parents: list[Table], into: Definition, found: Heritage) -> None:
+    texts: dict[str, str] = {}
+    for parent in parents:
+        for check in parent.checks:
+            if check.no_inherit:
+                continue
+            if texts.setdefault(check.name, check.expression) != check.expression:
+                message = f'check constraint name "{check.name}" appears multiple times but with different expressions'
+                raise QueryError(message, "42710")
+            known = found.checks.get(check.name)
+            found.checks[check.name] = Descent(1 if known is None else known.parents + 1, local=False)
+    found.again = [check for check in into.checks if check.name in texts]
+    own = [check for check in into.checks if check.name not in texts]
+    into.checks[:] = [*(CheckDefinition(name, None, text=text) for name, text in texts.items()), *own]
+
+
+async def settled(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
+    """The new table, with its place in the family. Raises: 42710 where CHECKs of one name differ."""
+    for again in heritage.again:
+        assert again.name is not None, "it is a parent's name"
+        build.merge_check(ddl, table, await build.new_check(ddl, table, again))
+        heritage.checks[again.name] = Descent(heritage.checks[again.name].parents)
+    return replace(
+        table,
+        inheritance=Inheritance(
+            parents=tuple(parent.id for parent in heritage.parents),
+            columns={
+                c.id: heritage.columns[c.name] for c in build.visible_columns(table) if c.name in heritage.columns
+            },
+            checks={check.oid: heritage.checks[check.name] for check in table.checks if check.name in heritage.checks},
+        ),
+    )
+
+
+async def tell_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
+    """Let the parents know of their new child."""
+    with ddl.permitted():
+        for parent in parents:
+            current = ddl.catalog.table_by_id(parent.id)
+            assert current is not None, "it is locked"
+            place = current.inheritance or Inheritance()
+            place = replace(place, children=(*place.children, table.id))
+            await ddl.put(replace(current, inheritance=place, version=current.version + 1))
+
+
+def with_place(table: Table, place: Inheritance) -> Table:
+    """The table with another place in its family, or none when nobody is left."""
+    return replace(table, inheritance=place if place.parents or place.children else None)
+
+
+def check_descent(table: Table, check: Check) -> Descent:
+    """Where a CHECK comes from."""
+    return Descent() if table.inheritance is None else table.inheritance.checks.get(check.oid, Descent())
+
+
+def with_check_descent(table: Table, check: Check, descent: Descent) -> Table:
+    """The table with another origin for one of its CHECKs."""
+    place = table.inheritance or Inheritance()
+    return replace(table, inheritance=replace(place, checks={**place.checks, check.oid: descent}))
+
+
+def column_descent(table: Table, column: Column) -> Descent:
+    """Where a column comes from."""
+    return Descent() if table.inheritance is None else table.inheritance.columns.get(column.id, Descent())
+
+
+# ---- an existing table as a child or partition ---------------------------------------------------
+
+
+def check_same_type(child: Table, own: Column, column: Column) -> None:
+    """Raises: 42804 or 42P21 unless a child's column has the type and collation of its parent's."""
+    if _type(own) != _type(column):
+        raise QueryError(f'child table "{child.name}" has different type for column "{own.name}"', "42804")
+    if own.collation != column.collation:
+        raise QueryError(f'child table "{child.name}" has different collation for column "{own.name}"', "42P21")
+
+
+def own_column(table: Table, column: Column) -> Column:
+    """The table's column for one of a parent. Raises: 42804, 42P21."""
+    own = build.column_named(table, column.name)
+    if own is None:
+        raise QueryError(f'child table is missing column "{column.name}"', "42804")
+    check_same_type(table, own, column)
+    if column.not_null and not own.not_null:
+        raise QueryError(f'column "{column.name}" in child table must be marked NOT NULL', "42804")
+    if column.generated is not None and own.generated is None:
+        raise QueryError(f'column "{column.name}" in child table must be a generated column', "42804")
+    if column.generated is not None and own.generated != column.generated:
+        message = f'column "{column.name}" in child table has a conflicting generation expression'
+        raise QueryError(message, "42804")
+    return own
+
+
+def own_check(table: Table, check: Check) -> Check:
+    """The table's CHECK for one of a parent. Raises: 42804, 42P17."""
+    own = next((own for own in table.checks if own.name == check.name), None)
+    if own is None:
+        raise QueryError(f'child table is missing constraint "{check.name}"', "42804")
+    if own.expression != check.expression:
+        message = f'child table "{table.name}" has different definition for check constraint "{check.name}"'
+        raise QueryError(message, "42804")
+    reason = "non-inherited" if own.no_inherit else "NOT VALID" if check.validated and not own.validated else ""
+    if reason:
+        message = f'constraint "{own.name}" conflicts with {reason} constraint on child table "{table.name}"'
+        raise QueryError(message, "42P17")
+    return own

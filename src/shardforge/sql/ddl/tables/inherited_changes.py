@@ -1,0 +1,348 @@
+"""ALTER TABLE in a family of tables: what goes down to descendants, and INHERIT and NO INHERIT.
+
+A child loses a column or CHECK when no parent has it any more, unless it has it of its own as well.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepCmd, ATExecAddColumn, ATExecDropColumn,
+ATAddCheckConstraint, ATExecDropConstraint, ATExecAddInherit, ATExecDropInherit).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.inheritance import children_of, descendants, has_children
+from shardforge.sql.catalog.descriptors import Check, Column, Table
+from shardforge.sql.catalog.inheritance import Descent, Inheritance
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.by_rows import verify_check
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find_table, range_var, strings
+from shardforge.sql.ddl.routines.triggers import refuse_row_transitions
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_column_type import read_by_using
+from shardforge.sql.ddl.tables.alter_constraints import without_check
+from shardforge.sql.ddl.tables.alter_locks import lock_mode
+from shardforge.sql.ddl.tables.inheritance import (
+    check_descent,
+    check_parent,
+    check_same_type,
+    column_descent,
+    own_check,
+    own_column,
+    tell_parents,
+    with_check_descent,
+    with_place,
+)
+from shardforge.sql.ddl.tables.partition_changes import as_stored
+from shardforge.sql.ddl.tables.partition_rules import has_inherited_check
+
+Alter = Callable[[Ddl, Node], Awaitable[str]]
+_SAME: Final = frozenset(
+    {"AT_AlterColumnType", "AT_ColumnDefault", "AT_SetNotNull", "AT_DropNotNull", "AT_DropExpression"}
+    | {"AT_ValidateConstraint"}
+)
+"""Commands that each descendant carries out once. Columns and CHECKs come and go from parent to child."""
+
+
+async def alter_family(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
+    """Carry out ALTER TABLE on a table and, unless ONLY is said, on its descendants."""
+    commands = [item["AlterTableCmd"] for item in node["cmds"]]
+    only = not node["relation"].get("inh")
+    for command in commands:
+        _check_own(ddl, found, command, only=only)
+    mode = lock_mode(commands)
+    before = await ddl.lock(found, mode) if has_children(found) else found
+    for descendant, _ in () if only else descendants(ddl.catalog, before):
+        await ddl.lock(descendant, mode)  # before any change: it may get a child meanwhile
+    tag = await alter(ddl, node)
+    with ddl.permitted():
+        same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
+        retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
+        early = retyped if read_by_using(commands) else []  # before the descendants lose the columns that USING reads
+        await _alter_descendants(ddl, found, node, [] if only else early, alter)
+        await _pass_columns(ddl, before, node, commands, alter, only=only)
+        await _alter_descendants(ddl, found, node, [] if only else [one for one in same if one not in early], alter)
+        await _pass_checks(ddl, before, only=only)
+    return tag
+
+
+def _not_null_by_key(commands: list[Node]) -> list[Node]:
+    """A new primary key is the parent's alone, but its columns become NOT NULL in the descendants too."""
+    constraints = [command["def"]["Constraint"] for command in commands if command["subtype"] == "AT_AddConstraint"]
+    keys = [strings(one.get("keys", [])) for one in constraints if one["contype"] == "CONSTR_PRIMARY"]
+    return [{"subtype": "AT_SetNotNull", "name": name} for key in keys for name in key]
+
+
+def _concerns(table: Table, command: Node) -> bool:
+    """Whether a descendant has what a command is about: it may only have keys of its parent's columns."""
+    validated = command["subtype"] == "AT_ValidateConstraint"
+    return not validated or any(check.name == command["name"] for check in table.checks)
+
+
+async def _alter_descendants(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
+    for descendant, _ in descendants(ddl.catalog, _now(ddl, table)) if commands else ():
+        await _alter_one(ddl, descendant, node, [one for one in commands if _concerns(descendant, one)], alter)
+
+
+async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
+    if commands:
+        relation = {**range_var(ddl.catalog, table), "inh": False}
+        await alter(ddl, {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]})
+
+
+def _now(ddl: Ddl, table: Table) -> Table:
+    found = ddl.catalog.table_by_id(table.id)
+    assert found is not None, "the table is locked"
+    return found
+
+
+async def _put(ddl: Ddl, table: Table) -> Table:
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+# ---- what a table may not change alone -----------------------------------------------------------
+
+
+def _check_own(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
+    """Raise for a change of what the table has from a parent, and for one that its descendants would not follow."""
+    subtype = command["subtype"]
+    column = build.column_named(table, command.get("name", ""))
+    came = column is not None and column_descent(table, column).parents > 0
+    alone = only and has_children(table)
+    if subtype == "AT_DropColumn" and came:
+        raise QueryError(f'cannot drop inherited column "{command["name"]}"', "42P16")
+    if subtype == "AT_AlterColumnType" and column is not None:
+        if came:
+            raise QueryError(f'cannot alter inherited column "{column.name}"', "42P16")
+        if alone:
+            raise QueryError(f'type of inherited column "{column.name}" must be changed in child tables too', "42P16")
+        _check_other_parents(ddl, table, column)
+    if subtype == "AT_DropExpression" and column is not None and column.generated is not None:
+        if came:
+            raise QueryError("cannot drop generation expression from inherited column", "42P16")
+        if alone:
+            raise QueryError("ALTER TABLE / DROP EXPRESSION must be applied to child tables too", "0A000")
+    if subtype == "AT_AddColumn" and has_children(table):
+        if alone and build.column_named(table, command["def"]["ColumnDef"]["colname"]) is None:
+            raise QueryError("column must be added to child tables too", "42P16")
+        constraints = [item["Constraint"] for item in command["def"]["ColumnDef"].get("constraints", [])]
+        if any(constraint["contype"] == "CONSTR_IDENTITY" for constraint in constraints):
+            raise QueryError("cannot recursively add identity column to table that has child tables", "42P16")
+    if subtype == "AT_AddConstraint" and alone:
+        constraint = command["def"]["Constraint"]
+        if constraint["contype"] == "CONSTR_CHECK" and not constraint.get("is_no_inherit"):
+            raise QueryError("constraint must be added to child tables too", "42P16")
+    check = next((check for check in table.checks if check.name == command.get("name")), None)
+    if check is not None and subtype == "AT_DropConstraint" and check_descent(table, check).parents:
+        raise QueryError(f'cannot drop inherited constraint "{check.name}" of relation "{table.name}"', "42P16")
+    if check is not None and subtype == "AT_ValidateConstraint" and alone and not check.no_inherit:
+        raise QueryError("constraint must be validated on child tables too", "42P16")
+
+
+def _check_other_parents(ddl: Ddl, table: Table, column: Column) -> None:
+    """Raises: 42P16 when a descendant has the column from another table as well."""
+    for descendant, edges in descendants(ddl.catalog, table):
+        own = build.column_named(descendant, column.name)
+        if own is not None and column_descent(descendant, own).parents > edges:
+            message = f'cannot alter inherited column "{column.name}" of relation "{descendant.name}"'
+            raise QueryError(message, "42P16")
+
+
+# ---- columns -------------------------------------------------------------------------------------
+
+
+async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node], alter: Alter, *, only: bool) -> None:
+    """Add to and drop from the children what their parent has got and lost since `before`."""
+    table = _now(ddl, before)
+    dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
+    kept = {column.name for column in build.visible_columns(before)} - dropped
+    changes_columns = any(command["subtype"] in ("AT_AddColumn", "AT_DropColumn") for command in commands)
+    for child in children_of(ddl.catalog, table) if changes_columns else ():
+        start = child = await ddl.lock_exclusively(child)
+        passed: list[Node] = []
+        for command in commands:
+            if command["subtype"] == "AT_DropColumn":
+                own = build.column_named(child, command["name"])
+                descent = Descent() if own is None else column_descent(child, own)
+                if own is None or not descent.parents:
+                    continue
+                if descent == Descent(1, local=False) and not only:
+                    passed.append({**command, "missing_ok": True})
+                else:
+                    child = await _descended(ddl, child, own, Descent(descent.parents - 1, descent.local or only))
+            elif command["subtype"] == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in kept:
+                column = build.existing_column(table, command["def"]["ColumnDef"]["colname"])
+                own = build.column_named(child, column.name)
+                if own is None or own.name in dropped:
+                    added = as_stored(table, command["def"]["ColumnDef"])
+                    passed.append({**command, "def": {"ColumnDef": added}})
+                else:
+                    child = await _merged(ddl, child, own, column)
+        await _alter_one(ddl, child, node, passed, alter)
+        child = _now(ddl, child)
+        for command in passed:
+            if command["subtype"] == "AT_AddColumn":
+                column = build.existing_column(child, command["def"]["ColumnDef"]["colname"])
+                child = await _descended(ddl, child, column, Descent(1, local=False))
+        if passed:
+            await _pass_columns(ddl, start, node, passed, alter, only=False)
+
+
+async def _descended(ddl: Ddl, table: Table, column: Column, descent: Descent) -> Table:
+    """The table with another word on where a column comes from."""
+    place = table.inheritance or Inheritance()
+    place = replace(place, columns={**place.columns, column.id: descent})
+    return await _put(ddl, replace(table, inheritance=place))
+
+
+async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
+    """A child that has a column already which its parent has got. Raises: 42804, 42P21."""
+    check_same_type(child, own, column)
+    ddl.notice(f'merging definition of column "{own.name}" for child "{child.name}"')
+    descent = column_descent(child, own)
+    return await _descended(ddl, child, own, Descent(descent.parents + 1, descent.local))
+
+
+# ---- CHECKs --------------------------------------------------------------------------------------
+
+
+async def _pass_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
+    """Add to and drop from the children the CHECKs that their parent has got and lost since `before`."""
+    table = _now(ddl, before)
+    old, new = {check.oid for check in before.checks}, {check.oid for check in table.checks}
+    added = [check for check in table.checks if check.oid not in old and not check.no_inherit]
+    gone = [check for check in before.checks if check.oid not in new and not check.no_inherit]
+    for child in children_of(ddl.catalog, table) if added or gone else ():
+        start = child = await ddl.lock_exclusively(child)
+        for check in gone:
+            child = await _without_parents_check(ddl, child, check, only=only)
+        for check in added:
+            child = await _with_parents_check(ddl, child, check)
+        await _pass_checks(ddl, start, only=False)
+
+
+def _named(table: Table, check: Check) -> Check | None:
+    return next((own for own in table.checks if own.name == check.name), None)
+
+
+async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: bool) -> Table:
+    own = _named(child, check)
+    if own is None or not (descent := check_descent(child, own)).parents:
+        return child
+    if descent == Descent(1, local=False) and not only:
+        return await _put(ddl, without_check(child, own))
+    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
+
+
+async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
+    """Raises: 42710 for another constraint of that name, 23514."""
+    if check.name not in build.constraint_names(child):
+        made = replace(check, oid=await ddl.new_oid())
+        if made.validated:
+            await verify_check(ddl, child, made)
+        child = replace(child, checks=(*child.checks, made))
+        return await _put(ddl, with_check_descent(child, made, Descent(1, local=False)))
+    own = build.merge_check(ddl, child, check)
+    descent = check_descent(child, own)
+    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents + 1, descent.local)))
+
+
+def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
+    """The descendants whose column or CHECK is renamed with the table's. Raises: 42P16."""
+    name, of_column = node["subname"], node["renameType"] == "OBJECT_COLUMN"
+
+    def parents(member: Table) -> int | None:
+        """How many of its parents have it; None: it has no such thing itself."""
+        if of_column:
+            column = build.column_named(member, name)
+            return None if column is None else column_descent(member, column).parents
+        named = (check for check in member.checks if check.name == name and not check.no_inherit)
+        return next((check_descent(member, check).parents for check in named), None)
+
+    if parents(table) is None:
+        return []
+    what = f'inherited {"column" if of_column else "constraint"} "{name}"'
+    if table.bound is not None and (of_column or has_inherited_check(ddl, table, name)):
+        raise QueryError(f"cannot rename {what}", "42P16")
+    found = descendants(ddl.catalog, table)
+    if (found or table.partitions) and not node["relation"].get("inh"):
+        raise QueryError(f"{what} must be renamed in child tables too", "42P16")
+    if any((parents(member) or 0) > edges for member, edges in [(table, 0), *found]):
+        raise QueryError(f"cannot rename {what}", "42P16")
+    return [member for member, _ in found]
+
+
+# ---- INHERIT and NO INHERIT ----------------------------------------------------------------------
+
+
+async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
+    """INHERIT parent: the table has all that the parent has. Raises: 42P07, 42804, 42809."""
+    _check_no_partition(table)
+    found = find_table(ddl, command["def"]["RangeVar"])
+    assert found is not None, "a missing table is an error here"
+    check_parent(ddl, found, temporary=bool(table.temporary_session))
+    parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    if parent.id in {table.id, *(child.id for child, _ in descendants(ddl.catalog, table))}:
+        detail = f'"{parent.name}" is already a child of "{table.name}".'
+        raise QueryError("circular inheritance not allowed", "42P07", detail=detail)
+    place = table.inheritance or Inheritance()
+    if parent.id in place.parents:
+        raise QueryError(f'relation "{parent.name}" would be inherited from more than once', "42P07")
+    refuse_row_transitions(table, "an inheritance child", "inheritance hierarchies")
+    columns, checks = dict(place.columns), dict(place.checks)
+    for column in build.visible_columns(parent):
+        own = own_column(table, column)
+        descent = column_descent(table, own)
+        columns[own.id] = Descent(descent.parents + 1, descent.local)
+    for check in parent.checks:
+        if not check.no_inherit:
+            mine = own_check(table, check)
+            descent = check_descent(table, mine)
+            checks[mine.oid] = Descent(descent.parents + 1, descent.local)
+    place = replace(place, parents=(*place.parents, parent.id), columns=columns, checks=checks)
+    table = await _put(ddl, replace(table, inheritance=place))
+    await tell_parents(ddl, table, [parent])
+    return _now(ddl, table)
+
+
+def _check_no_partition(table: Table) -> None:
+    if table.bound is not None:
+        raise QueryError("cannot change inheritance of a partition", "42809")
+    if table.partitioning is not None:
+        raise QueryError("cannot change inheritance of partitioned table", "42809")
+
+
+async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:
+    """NO INHERIT parent: what the table had from it becomes its own. Raises: 42P01."""
+    _check_no_partition(table)
+    found = find_table(ddl, command["def"]["RangeVar"])
+    assert found is not None, "a missing table is an error here"
+    parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    place = table.inheritance
+    if place is None or parent.id not in place.parents:
+        raise QueryError(f'relation "{parent.name}" is not a parent of relation "{table.name}"', "42P01")
+    theirs = {column.name for column in build.visible_columns(parent)}
+    own = {column.id for column in build.visible_columns(table) if column.name in theirs}
+    checks = {check.oid for check in table.checks if _named(parent, check) is not None}
+    place = replace(
+        place,
+        parents=tuple(oid for oid in place.parents if oid != parent.id),
+        columns={key: _less(descent) if key in own else descent for key, descent in place.columns.items()},
+        checks={key: _less(descent) if key in checks else descent for key, descent in place.checks.items()},
+    )
+    above = parent.inheritance or Inheritance()
+    above = replace(above, children=tuple(oid for oid in above.children if oid != table.id))
+    table = await _put(ddl, with_place(table, place))
+    with ddl.permitted():
+        await _put(ddl, with_place(parent, above))
+    return _now(ddl, table)
+
+
+def _less(descent: Descent) -> Descent:
+    left = max(descent.parents - 1, 0)
+    return Descent(left, descent.local or not left)

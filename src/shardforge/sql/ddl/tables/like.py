@@ -1,0 +1,163 @@
+"""CREATE TABLE (LIKE source INCLUDING ...): the source's columns, and what else is asked for.
+
+Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformTableLikeClause, expandTableLikeClause).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.ids import TableId
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, IndexColumn, Table, View
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, missing, range_name, schema_of
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
+from shardforge.sql.ddl.types import require_storable
+from shardforge.sql.stored.chosen_names import index_names
+
+COMMENTS: Final = 1
+CONSTRAINTS: Final = 4
+DEFAULTS: Final = 8
+GENERATED: Final = 16
+IDENTITY: Final = 32
+INDEXES: Final = 64
+STATISTICS: Final = 128
+
+
+async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
+    """Collect the source's columns and checks; returns what `finish_like` needs."""
+    source = _source(ddl, node["relation"])
+    wanted = int(node.get("options", 0))
+    for column in build.visible_columns(source):
+        require_storable(ddl, column.type_oid)
+        into.columns.append(_column(ddl, source, column, wanted))
+    if wanted & CONSTRAINTS:
+        into.checks.extend(
+            CheckDefinition(check.name, None, text=check.expression, no_inherit=check.no_inherit)
+            for check in source.checks
+        )
+    if wanted & INDEXES:
+        by_id = {c.id: c.name for c in source.columns}
+        into.keys.extend(
+            KeyDefinition(
+                None,
+                index.is_primary_key,
+                [by_id[part.column_id] for part in index.columns],
+                [by_id[i] for i in index.include],
+                deferrable=index.deferrable,
+                initially_deferred=index.initially_deferred,
+                nulls_not_distinct=index.nulls_not_distinct,
+            )
+            for index in build.public_indexes(source)
+            if index.constraint and not index.exclusion
+        )
+    return source, wanted
+
+
+def _source(ddl: Ddl, node: Node) -> Table:
+    """The table that LIKE names, or one that stands for a view or composite type. Raises: 42P01, 42809, 42501."""
+    found = find(ddl, node) or ddl.catalog.row_type(ddl.catalog.user_type(*range_name(ddl, node), ddl.search_path))
+    if found is None:
+        raise missing(ddl, node)
+    if not isinstance(found, Table | View | CompositeType):
+        detail = "This operation is not supported for sequences."
+        raise QueryError(f'relation "{found.name}" is invalid in LIKE clause', "42809", detail=detail)
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
+    if isinstance(found, CompositeType):
+        found = View(TableId(found.id), found.name, found.schema_id, "", found.columns)
+    return found.as_table() if isinstance(found, View) else found
+
+
+def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefinition:
+    copied = ColumnDefinition(
+        column.name,
+        column.type_oid,
+        column.typmod,
+        not_null=column.not_null,
+        collation=column.collation,
+        domain=column.domain,
+    )
+    if wanted & DEFAULTS:
+        copied.default_text = column.default
+    if wanted & GENERATED:
+        copied.generated_text = column.generated
+    if wanted & IDENTITY and column.identity:
+        copied.identity = column.identity
+        owned = next((s for s in ddl.catalog.sequences() if s.owned_by == (source.id, column.id)), None)
+        if owned is not None:
+            copied.identity_options = [
+                {"DefElem": {"defname": name, "arg": {"Integer": {"ival": value}}}}
+                for name, value in (
+                    ("increment", owned.increment),
+                    ("minvalue", owned.minimum),
+                    ("maxvalue", owned.maximum),
+                    ("start", owned.start),
+                    ("cache", owned.cache),
+                )
+            ]
+    if wanted & COMMENTS:
+        copied.comment = source.column_comments.get(column.id)
+    return copied
+
+
+async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Table:
+    """The table with the source's comments, plain indexes and exclusion constraints, if asked for."""
+    if wanted & COMMENTS and wanted & CONSTRAINTS:
+        checks = {check.name for check in source.checks}
+        comments = {name: text for name, text in source.constraint_comments.items() if name in checks}
+        table = replace(table, constraint_comments=table.constraint_comments | comments)
+    if not wanted & INDEXES:
+        return table
+    ids = {
+        column.id: new.id
+        for column in build.visible_columns(source)
+        if (new := build.column_named(table, column.name)) is not None
+    }
+    for index in build.public_indexes(source):
+        parts = tuple(
+            part if part.column_id == 0 else replace(part, column_id=ids[part.column_id]) for part in index.columns
+        )
+        copied = replace(index, comment=index.comment if wanted & COMMENTS else None)
+        if not index.constraint or index.exclusion:
+            table = await _add_index(ddl, table, copied, parts, ids)
+        elif copied.comment is not None:
+            table = _with_key_comment(table, copied, parts)
+    return table
+
+
+def _with_key_comment(table: Table, key: Index, parts: tuple[IndexColumn, ...]) -> Table:
+    """The table with the comment of a source's key on the index that was made for its copy."""
+    for place, index in enumerate(table.indexes):
+        same = index.constraint and index.is_primary_key == key.is_primary_key and index.comment is None
+        if same and [part.column_id for part in index.columns] == [part.column_id for part in parts]:
+            commented = replace(index, comment=key.comment)
+            return replace(table, indexes=(*table.indexes[:place], commented, *table.indexes[place + 1 :]))
+    return table
+
+
+async def _add_index(
+    ddl: Ddl, table: Table, index: Index, parts: tuple[IndexColumn, ...], ids: dict[int, int]
+) -> Table:
+    schema = schema_of(ddl, table)
+    taken = {i.name for i in table.indexes} | {table.name}
+    oid = TableId(await ddl.new_oid())
+    include = tuple(ids[i] for i in index.include)
+    names = index_names(ddl.catalog, table, parts, "excl" if index.exclusion else "idx", include)
+    copied = replace(
+        index,
+        id=oid,
+        columns=parts,
+        number=oid,
+        include=include,
+        name=ddl.free_name(schema, names, taken),
+        constraint_oid=await ddl.new_oid() if index.exclusion else 0,
+        parent=0,
+        replica_identity=False,
+        clustered=False,
+    )
+    return build.with_index(table, copied)

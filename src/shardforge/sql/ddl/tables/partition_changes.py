@@ -1,0 +1,247 @@
+"""ATTACH and DETACH PARTITION, and which commands of ALTER TABLE go on to partitions.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecAttachPartition, ATExecDetachPartition, ATPrepCmd).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.by_rows import verify_foreign_key
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, find_table, missing
+from shardforge.sql.ddl.routines.triggers import ENABLED, refuse_row_transitions, switch_for_partitions
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.inheritance import own_check, own_column
+from shardforge.sql.ddl.tables.partition_rules import check_persistence
+from shardforge.sql.ddl.tables.partitions import (
+    check_rows,
+    join,
+    lineage,
+    lock_whole,
+    pass_on,
+    read_bound,
+    same_definition,
+)
+from shardforge.sql.parse import parse_expression
+
+_PASSED: Final = frozenset(
+    {
+        "AT_DropColumn",
+        "AT_AlterColumnType",
+        "AT_ColumnDefault",
+        "AT_SetNotNull",
+        "AT_DropNotNull",
+        "AT_DropExpression",
+        "AT_ValidateConstraint",
+        "AT_AlterConstraint",
+    }
+)
+"""Commands that are the same for a partition. Constraints come and go with `partitions.pass_on`."""
+
+
+def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[Node]:
+    """What partitions have to do too, after the table has done it."""
+    found = []
+    dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
+    kept = {column.name for column in build.visible_columns(before)} - dropped
+    for command in commands:
+        subtype = command["subtype"]
+        if subtype == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in kept:
+            found.append({**command, "def": {"ColumnDef": as_stored(table, command["def"]["ColumnDef"])}})
+        elif subtype == "AT_DropConstraint" and any(check.name == command["name"] for check in before.checks):
+            found.append({**command, "missing_ok": True})
+        elif subtype in ENABLED:
+            found.append(switch_for_partitions(table, command))
+        elif subtype in _PASSED:
+            found.append(command)
+    return found
+
+
+def for_partition(table: Table, partition: Table, command: Node) -> Node:
+    """A command that names a foreign key of the table, with the name that the key has in a partition."""
+    names = {
+        key.name: own.name for key in table.foreign_keys for own in partition.foreign_keys if own.parent == key.oid
+    }
+    if command["subtype"] == "AT_ValidateConstraint":
+        return {**command, "name": names.get(command["name"], command["name"])}
+    if command["subtype"] == "AT_AlterConstraint":
+        node = command["def"]["ATAlterConstraint"]
+        return {**command, "def": {"ATAlterConstraint": {**node, "conname": names.get(node["conname"])}}}
+    return command
+
+
+def as_stored(table: Table, node: Node) -> Node:
+    """An added column without what belongs to the table alone: constraints, and the sequence of a serial column."""
+    column = build.existing_column(table, node["colname"])
+    constraints = [item for item in node.get("constraints", []) if item["Constraint"]["contype"] == "CONSTR_GENERATED"]
+    if column.default is not None:
+        default = {"contype": "CONSTR_DEFAULT", "raw_expr": parse_expression(column.default)}
+        constraints.append({"Constraint": default})
+    if column.not_null:
+        constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})
+    made = {**node, "constraints": constraints}
+    if node["typeName"]["names"][-1]["String"]["sval"].lower().endswith(("serial", "serial2", "serial4", "serial8")):
+        sizes = {20: "int8", 21: "int2", 23: "int4"}
+        names = [{"String": {"sval": word}} for word in ("pg_catalog", sizes[column.type_oid])]
+        made["typeName"] = {"names": names, "typemod": -1}
+    return made
+
+
+async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ATTACH PARTITION: the rows of a table that has the same columns. Raises: 42804, 23514, 42P17."""
+    node = command["def"]["PartitionCmd"]
+    _require_partitioned(table)
+    found = find_table(ddl, node["name"])
+    assert found is not None, "a missing table is an error here"
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(found)
+    partition = await lock_whole(ddl, found)
+    if partition.query is not None:
+        raise QueryError(f'"{partition.name}" is not a table', "42809")
+    if partition.bound is not None:
+        raise QueryError(f'"{partition.name}" is already a partition', "42809")
+    bound = await read_bound(ddl, table, partition.name, node["bound"])
+    if partition.of_type:
+        raise QueryError("cannot attach a typed table as partition", "42809")
+    family = partition.inheritance
+    if family is not None and (family.parents or family.children):
+        raise QueryError(f"cannot attach inheritance {'child' if family.parents else 'parent'} as partition", "42809")
+    if partition.id in lineage(ddl, table):
+        raise QueryError("circular inheritance not allowed", "42P07")
+    check_persistence(table, temporary=bool(partition.temporary_session), verb="attach")
+    _check_columns(table, partition)
+    refuse_row_transitions(partition, "a partition", "partitions")
+    for key in table.foreign_keys:
+        if key.target == partition.id:
+            message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
+            raise QueryError(f'{message} "{key.name}"', "0A000")
+    await join(ddl, table, partition, bound, empty=False)
+    now = ddl.catalog.table_by_id(table.id)
+    assert now is not None, "the table is locked"
+    message = f'partition constraint of relation "{partition.name}" is violated by some row'
+    await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
+    return now
+
+
+def _require_partitioned(table: Table) -> None:
+    if table.partitioning is None:
+        raise QueryError(f'table "{table.name}" is not partitioned', "42P17")
+
+
+def _check_columns(table: Table, partition: Table) -> None:
+    """Raises: 42804, 42P21 or 42P17 unless a new partition has its table's columns and CHECKs, and no other columns."""
+    for own in build.visible_columns(partition):
+        if build.column_named(table, own.name) is None:
+            raise QueryError(
+                f'table "{partition.name}" contains column "{own.name}" not found in parent "{table.name}"',
+                "42804",
+                detail="The new partition may contain only the columns present in parent.",
+            )
+    for column in build.visible_columns(table):
+        if own_column(partition, column).generated != column.generated:
+            raise QueryError(f'column "{column.name}" in child table must not be a generated column', "42804")
+    for check in table.checks:
+        own_check(partition, check)
+
+
+async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
+    """With CONCURRENTLY, wait for older transactions before anything is locked. Raises: 55000."""
+    node = command["def"]["PartitionCmd"]
+    if node.get("concurrent"):
+        if any(part.bound and part.bound.default for part in partitions_of(ddl.catalog, table)):
+            raise QueryError("cannot detach partitions concurrently when a default partition exists", "55000")
+        partition = find(ddl, node["name"])
+        await ddl.outlast(table)
+        if isinstance(partition, Table):
+            await ddl.outlast(partition)
+
+
+async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DETACH PARTITION [CONCURRENTLY | FINALIZE]: a table of its own again, with all that it has but triggers."""
+    node = command["def"]["PartitionCmd"]
+    _require_partitioned(table)
+    found = find_table(ddl, node["name"])
+    assert found is not None, "a missing table is an error here"
+    if found.id not in table.partitions:
+        raise QueryError(f'relation "{found.name}" is not a partition of relation "{table.name}"', "42P01")
+    partition = await ddl.lock(found, ddl.strongest_lock(table))
+    alone = replace(
+        partition,
+        bound=None,
+        indexes=tuple(replace(index, parent=0) for index in partition.indexes),
+        foreign_keys=tuple(replace(key, parent=0) for key in partition.foreign_keys),
+        triggers=tuple(trigger for trigger in partition.triggers if not trigger.parent),
+        version=partition.version + 1,
+    )
+    kept = tuple(oid for oid in table.partitions if oid != partition.id)
+    table = replace(table, partitions=kept, version=table.version + 1)
+    await ddl.put(table, alone)
+    await pass_on(ddl, partition)  # the partitions further down lose those triggers too
+    await _check_referring(ddl, table, partition)
+    return table
+
+
+async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
+    """23503 when a row refers to one of a partition that its table has lost."""
+    for oid in lineage(ddl, table):
+        whole = ddl.catalog.table_by_id(oid)
+        assert whole is not None, "of the table's own lineage"
+        for source in filter(None, map(ddl.catalog.table_by_id, whole.referenced_by)):
+            for key in source.foreign_keys if source.partitioning is None else ():
+                if key.target == whole.id:
+                    await ddl.lock(source, TableLockMode.SHARE)
+                    try:
+                        await verify_foreign_key(ddl, source, key, whole)
+                    except QueryError as error:
+                        error.message = f'removing partition "{gone.name}" violates foreign key constraint "{key.name}"'
+                        raise
+
+
+async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
+    """ALTER INDEX ... ATTACH PARTITION. Raises: 55000 for an index that cannot be a part, 42P17 for another kind."""
+    node = command["def"]["PartitionCmd"]
+    if "bound" in node:
+        raise QueryError(f'"{found.name}" is not a partitioned table', "42P17")
+    if found.table.partitioning is None:
+        raise QueryError(f'index "{found.name}" is not partitioned', "42P17")
+    part = find(ddl, node["name"])
+    if part is None:
+        raise missing(ddl, node["name"])
+    if not isinstance(part, IndexRelation):
+        raise QueryError(f'"{part.name}" is not an index', "42P17")
+    table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
+    partition = await ddl.lock(part.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
+    if part.index.parent == found.id:
+        return
+    _check_attachable(table, found.index, partition, part.index)
+    indexes = tuple(replace(i, parent=found.id) if i.id == part.id else i for i in partition.indexes)
+    await ddl.put(replace(partition, indexes=indexes, version=partition.version + 1))
+
+
+def _check_attachable(table: Table, index: Index, partition: Table, own: Index) -> None:
+    if any(other.parent == index.id for other in partition.indexes):
+        sqlstate, detail = "55000", f'Another index is already attached for partition "{partition.name}".'
+    elif own.parent:
+        sqlstate, detail = "55000", f'Index "{own.name}" is already attached to another index.'
+    elif partition.id not in table.partitions:
+        sqlstate, detail = "55000", f'Index "{own.name}" is not an index on any partition of table "{table.name}".'
+    elif not same_definition(table, index, partition, own):
+        sqlstate, detail = "42P17", "The index definitions do not match."
+    elif index.constraint and not own.constraint:
+        sqlstate = "42P17"
+        detail = (
+            f'The index "{index.name}" belongs to a constraint in table "{table.name}"'
+            f' but no constraint exists for index "{own.name}".'
+        )
+    else:
+        return
+    message = f'cannot attach index "{own.name}" as a partition of index "{index.name}"'
+    raise QueryError(message, sqlstate, detail=detail)

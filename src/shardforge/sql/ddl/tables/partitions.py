@@ -1,0 +1,460 @@
+"""Partitions: PARTITION BY and FOR VALUES, and what a partition gets from its table.
+
+A partition is a table of its own. Whatever the partitioned table has, it has too: columns, checks, indexes, foreign
+keys and row triggers, each of which names the one that it came with. `pass_on` keeps that so after a change.
+Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformPartitionBound), src/backend/commands/tablecmds.c,
+src/backend/partitioning/partbounds.c (check_new_partition_bound).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import TableId
+from shardforge.keys import can_be_key, key_encoder
+from shardforge.sql.bind import bind_default
+from shardforge.sql.bind.partitions import attnums_in, partitions_of
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.collations import locale_of
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
+from shardforge.sql.catalog.partitioning import (
+    ABOVE_ALL,
+    HASH,
+    LIST,
+    RANGE,
+    PartitionBound,
+    PartitionColumn,
+    Partitioning,
+    overlapping,
+)
+from shardforge.sql.ddl.backfill.by_rows import (
+    build_index,
+    evaluate,
+    evaluator,
+    keep_referenced,
+    scan_rows,
+    verify_check,
+    verify_foreign_key,
+)
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.expressions import environment
+from shardforge.sql.ddl.indexes.create_index import index_part
+from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
+from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
+from shardforge.sql.ddl.tables.partition_keys import check_indexes, columns_in
+from shardforge.sql.execute.dml.rowwriter import stored_positions
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.stored.chosen_names import index_names, object_names
+from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.registry import format_type, output_function
+from shardforge.sql.virtual.indexes import is_valid
+
+_STRATEGIES: Final = {
+    "PARTITION_STRATEGY_LIST": LIST,
+    "PARTITION_STRATEGY_RANGE": RANGE,
+    "PARTITION_STRATEGY_HASH": HASH,
+}
+_NAMES: Final = {LIST: "list", RANGE: "range", HASH: "hash"}
+
+
+def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
+    """A PARTITION BY clause over the table's columns. Raises: 42703, 42P17."""
+    strategy = _STRATEGIES[node["strategy"]]
+    elements = [item["PartitionElem"] for item in node["partParams"]]
+    if strategy == LIST and len(elements) > 1:
+        raise QueryError('cannot use "list" partition strategy with more than one column', "42P17")
+    columns: list[PartitionColumn] = []
+    for element in elements:
+        name = element.get("name")
+        if name in build.SYSTEM_COLUMNS:
+            raise QueryError(f'cannot use system column "{name}" in partition key', "42P17")
+        if name is not None and build.column_named(table, name) is None:
+            raise QueryError(f'column "{name}" named in partition key does not exist', "42703")
+        if "sval" in element.get("expr", {}).get("A_Const", {}):
+            raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
+        part = index_part(ddl, table, element, "btree")
+        if strategy != HASH and not can_be_key(part.type_oid):
+            raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
+        if part.sort_keys:
+            raise unsupported("partitioning by a column with a nondeterministic collation")
+        if strategy == RANGE and locale_of(part.collation or collation_below(table, part)) is not None:
+            raise unsupported("partitioning by ranges in the order of a language")
+        columns.append(
+            PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
+        )
+        _check_computed_from(table, columns_in(ddl, table, columns[-1]))
+    return Partitioning(strategy, tuple(columns))
+
+
+def _check_computed_from(table: Table, used: set[int]) -> None:
+    """Raises: 42P17 for a part of a key that needs no column, or one that is computed after the row is routed."""
+    if not used:
+        raise QueryError("cannot use constant expression as partition key", "42P17")
+    for column in table.columns:
+        if column.id in used and column.generated is not None:
+            detail = f'Column "{column.name}" is a generated column.'
+            raise QueryError("cannot use generated column in partition key", "42P17", detail=detail)
+
+
+# ---- bounds --------------------------------------------------------------------------------------
+
+
+async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
+    """FOR VALUES of the partition `name`. Raises: 42P16, 42P17 for one that overlaps another."""
+    partitioning = parent.partitioning
+    if partitioning is None:
+        raise QueryError(f'"{parent.name}" is not partitioned', "42P17")
+    strategy = partitioning.strategy
+    if node.get("is_default"):
+        if strategy == HASH:
+            raise QueryError("a hash-partitioned table may not have a default partition", "42P16")
+        bound = PartitionBound(parent.id, "DEFAULT", default=True)
+    elif node["strategy"] != strategy:
+        raise QueryError(f"invalid bound specification for a {_NAMES[strategy]} partition", "42P16")
+    elif strategy == HASH:
+        bound = _hash_bound(parent, node)
+    elif strategy == LIST:
+        [column] = partitioning.columns
+        encode = key_encoder([(column.type_oid, False, False)])
+        values = [await _value(ddl, parent, column, datum) for datum in node["listdatums"]]
+        texts = dict.fromkeys(_shown(value, column.type_oid) for value in values)
+        keys = tuple(dict.fromkeys(encode([value]) for value in values))
+        bound = PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
+    else:
+        bound = await _range_bound(ddl, parent, name, node)
+    others = [(part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound]
+    clash = overlapping(partitioning, bound, others)
+    if clash is not None and bound.default:
+        raise QueryError(f'partition "{name}" conflicts with existing default partition "{clash}"', "42P17")
+    if clash is not None:
+        raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
+    for part in partitions_of(ddl.catalog, parent):
+        if part.bound is not None and part.bound.default:  # it takes fewer rows from now on
+            await lock_whole(ddl, part)
+    return bound
+
+
+async def lock_whole(ddl: Ddl, table: Table) -> Table:
+    """Lock a table and all partitions below it exclusively; the table as of then."""
+    locked = await ddl.lock_exclusively(table)
+    for partition in partitions_of(ddl.catalog, locked):
+        await lock_whole(ddl, partition)
+    return locked
+
+
+def _hash_bound(parent: Table, node: Node) -> PartitionBound:
+    modulus, remainder = node.get("modulus", 0), node.get("remainder", 0)
+    if modulus <= 0:
+        raise QueryError("modulus for hash partition must be an integer value greater than zero", "42P16")
+    if remainder < 0:
+        raise QueryError("remainder for hash partition must be an integer value greater than or equal to zero", "42P16")
+    if remainder >= modulus:
+        raise QueryError("remainder for hash partition must be less than modulus", "42P16")
+    text = f"FOR VALUES WITH (modulus {modulus}, remainder {remainder})"
+    return PartitionBound(parent.id, text, modulus=modulus, remainder=remainder)
+
+
+async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
+    assert parent.partitioning is not None, "checked by the caller"
+    for word, datums in (("FROM", node["lowerdatums"]), ("TO", node["upperdatums"])):
+        if len(datums) != len(parent.partitioning.columns):
+            raise QueryError(f"{word} must specify exactly one value per partitioning column", "42P16")
+    lower, lower_text = await _edge(ddl, parent, node["lowerdatums"])
+    upper, upper_text = await _edge(ddl, parent, node["upperdatums"])
+    if lower >= upper:
+        raise QueryError(
+            f'empty range bound specified for partition "{name}"',
+            "42P17",
+            detail=f"Specified lower bound {lower_text} is greater than or equal to upper bound {upper_text}.",
+        )
+    text = f"FOR VALUES FROM {lower_text} TO {upper_text}"
+    return PartitionBound(parent.id, text, lower=lower, upper=upper)
+
+
+async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str]:
+    """(key bytes, text) of one end of a range."""
+    assert parent.partitioning is not None, "checked by the caller"
+    columns = parent.partitioning.columns
+    key, texts, ended = b"", [], ""
+    for column, datum in zip(columns, datums, strict=True):
+        special = _special(datum)
+        if ended and special != ended:
+            raise QueryError(f"every bound following {ended} must also be {ended}", "42804")
+        if special:
+            key += ABOVE_ALL if special == "MAXVALUE" and not ended else b""
+            ended = special
+            texts.append(special)
+            continue
+        value = await _value(ddl, parent, column, datum)
+        if value is None:
+            raise QueryError("cannot specify NULL in range bound", "42P17")
+        key += key_encoder([(column.type_oid, False, False)])([value])
+        texts.append(_shown(value, column.type_oid))
+    return key, f"({', '.join(texts)})"
+
+
+def _special(datum: Node) -> str:
+    """MINVALUE, MAXVALUE, or '' for a value."""
+    fields = datum.get("ColumnRef", {}).get("fields", [])
+    name = fields[0]["String"]["sval"] if len(fields) == 1 and "String" in fields[0] else ""
+    return name.upper() if name in ("minvalue", "maxvalue") else ""
+
+
+async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) -> Any:
+    column = next((column for column in parent.columns if column.id == part.column_id), None)
+    if column is None:
+        column = Column(0, part.expression or "", part.type_oid)
+    bound = bind_default(datum, replace(column, typmod=-1), environment(ddl))
+    return await evaluate(ddl, evaluator(ddl, parent, bound), ())
+
+
+def _shown(value: Any, type_oid: int) -> str:
+    """A value as pg_get_expr shows it in a bound."""
+    if value is None:
+        return "NULL"
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    text = output_function(type_oid, STORED_TEXT)(value)
+    bare = (type_oid == 23 and value >= 0) or (type_oid == 1700 and text[0].isdigit() and "." in text)
+    return text if bare else "'" + text.replace("'", "''") + "'"
+
+
+async def check_rows(ddl: Ddl, table: Table, message: str) -> None:
+    """23514 with the message when a row of a partition belongs in another one."""
+    for partition in partitions_of(ddl.catalog, table):
+        await check_rows(ddl, partition, message)
+    if table.partitioning is not None:
+        return
+    layout = {ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
+    levels = [
+        (member, [compile_expression(value, layout) for value in member.key])
+        for member in ChangePlanner(ddl.catalog).of_table(table).within
+    ]
+    context = ddl.ctx.execution
+    async for chunk in scan_rows(ddl, table):
+        for _, row in chunk:
+            for member, key in levels:
+                if member.map.find([value(row, context) for value in key]) != member.name:
+                    raise QueryError(message, "23514", schema=schema_of(ddl, table).name, table=table.name)
+
+
+def lineage(ddl: Ddl, table: Table) -> set[int]:
+    """The table and those that it is a partition of."""
+    found: set[int] = {table.id}
+    while table.bound is not None:
+        above = ddl.catalog.table_by_id(table.bound.parent)
+        assert above is not None, "a partition's table exists while it does"
+        found.add(above.id)
+        table = above
+    return found
+
+
+# ---- what a new partition is made of -------------------------------------------------------------
+
+
+def inherited(parent: Table, into: Definition) -> None:
+    """The columns, checks and keys of a partition that is made for its table."""
+    for column in build.visible_columns(parent):
+        into.columns.append(ColumnDefinition.inherited(column))
+    into.checks += [CheckDefinition(check.name, None, text=check.expression, inherited=True) for check in parent.checks]
+    into.keys += [_key_definition(parent, index) for index in parent.indexes if index.constraint]
+
+
+def _key_definition(parent: Table, index: Index) -> KeyDefinition:
+    names = {column.id: column.name for column in parent.columns}
+    return KeyDefinition(
+        None,
+        index.is_primary_key,
+        [names[part.column_id] for part in index.columns],
+        [names[attnum] for attnum in index.include],
+        deferrable=index.deferrable,
+        initially_deferred=index.initially_deferred,
+        nulls_not_distinct=index.nulls_not_distinct,
+    )
+
+
+async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound, *, empty: bool) -> None:
+    """Make a stored table a partition, with all that its table has."""
+    await ddl.put(replace(partition, bound=bound, version=partition.version + 1))
+    current = _now(ddl, parent)
+    await ddl.put(replace(current, partitions=(*current.partitions, partition.id), version=current.version + 1))
+    await _conform(ddl, _now(ddl, parent), _now(ddl, partition), None, empty=empty)
+    default = next(
+        (part for part in partitions_of(ddl.catalog, _now(ddl, parent)) if part.bound and part.bound.default), None
+    )
+    if default is not None and not bound.default:
+        message = f'updated partition constraint for default partition "{default.name}" would be violated by some row'
+        await check_rows(ddl, _now(ddl, default), message)
+
+
+def _now(ddl: Ddl, table: Table) -> Table:
+    found = ddl.catalog.table_by_id(table.id)
+    assert found is not None, "the table is locked"
+    return found
+
+
+# ---- keeping partitions as their table is --------------------------------------------------------
+
+
+async def pass_on(ddl: Ddl, before: Table) -> None:
+    """Give the partitions what their table has got since `before`, and take away what it has lost."""
+    table = ddl.catalog.table_by_id(before.id)
+    if table is None or table.partitioning is None:
+        return
+    check_indexes(table)
+    mode = ddl.strongest_lock(table)
+    with ddl.permitted():
+        for partition in partitions_of(ddl.catalog, table):
+            await _conform(ddl, table, await ddl.lock(partition, mode), before, empty=False)
+
+
+async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
+    """`before`: what the table was when the partition was last like it; None: it is new."""
+    start = partition
+    for index in () if before is None else before.indexes:
+        if index.name and all(index.id != kept.id for kept in table.indexes):
+            partition = await _without_index(ddl, partition, index)
+    gone = set() if before is None else _parts(before) - _parts(table)
+    if gone:
+        keys = tuple(key for key in partition.foreign_keys if key.parent not in gone)
+        triggers = tuple(trigger for trigger in partition.triggers if trigger.parent not in gone)
+        partition = await _put(ddl, replace(partition, foreign_keys=keys, triggers=triggers))
+    known = set() if before is None else {*_parts(before), *(index.id for index in before.indexes)}
+    for check in table.checks:
+        if check.oid not in known:
+            partition = await _with_check(ddl, partition, check, joins=before is None)
+    for index in table.indexes:
+        if index.name and index.id not in known:
+            partition = await _with_index(ddl, table, partition, index, empty=empty, joins=before is None)
+    for key in table.foreign_keys:
+        if key.oid not in known:
+            partition = await _with_foreign_key(ddl, table, partition, key, empty=empty)
+    for trigger in table.triggers:
+        if trigger.row and trigger.oid not in known:
+            partition = await _with_trigger(ddl, table, partition, trigger)
+    if partition.partitioning is not None and partition is not start:
+        await pass_on(ddl, start)
+
+
+def _parts(table: Table) -> set[int]:
+    found = {check.oid for check in table.checks}
+    return found | {key.oid for key in table.foreign_keys} | {trigger.oid for trigger in table.triggers}
+
+
+async def _put(ddl: Ddl, table: Table) -> Table:
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
+    own = next((index for index in partition.indexes if index.parent == gone.id), None)
+    return partition if own is None else await drop_key(ddl, partition, own)
+
+
+async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
+    """The partition with a CHECK of its table. `joins`: it is new there, and its CHECKs have been compared."""
+    if check.name in build.constraint_names(partition):
+        if not joins:
+            build.merge_check(ddl, partition, check)
+        return partition
+    made = replace(check, oid=await ddl.new_oid())
+    if check.validated:
+        await verify_check(ddl, partition, made)
+    return await _put(ddl, replace(partition, checks=(*partition.checks, made)))
+
+
+async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
+    """The partition with its part of an index: one that it has already, or a new one."""
+    # As in PostgreSQL, a new index of the table also takes a part that is not valid, and is then not valid either.
+    usable = (
+        own for own in _matching_indexes(table, partition, index) if not joins or is_valid(ddl.catalog, partition, own)
+    )
+    own = next(usable, None)
+    if own is None and index.constraint:
+        partition = await add_key(ddl, partition, _key_definition(table, index))
+        own = _matching_indexes(table, partition, index)[-1]
+    if own is not None:
+        indexes = tuple(replace(own, parent=index.id) if known.id == own.id else known for known in partition.indexes)
+        return await _put(ddl, replace(partition, indexes=indexes))
+    oid = TableId(await ddl.new_oid())
+    columns, include = _columns_for(table, partition, index)
+    name = ddl.free_name(schema_of(ddl, partition), index_names(ddl.catalog, partition, columns, include=include))
+    made = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
+    made = replace(made, comment=None, replica_identity=False)
+    if empty:
+        return await _put(ddl, build.with_index(partition, made))
+    return await build_index(ddl, build.with_index(partition, made), made)
+
+
+def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[IndexColumn, ...], tuple[int, ...]]:
+    """The key and the included columns of a table's index, by the attnums of a partition."""
+    ids = attnums_in(table, partition)
+    columns = tuple(replace(part, column_id=ids.get(part.column_id, 0)) for part in index.columns)
+    return columns, tuple(ids[attnum] for attnum in index.include)
+
+
+def _matching_indexes(table: Table, partition: Table, index: Index) -> list[Index]:
+    """The indexes that the partition has already, and that can become its part of an index of its table."""
+    return [
+        own
+        for own in build.public_indexes(partition)
+        if not own.parent
+        and (not index.constraint or (own.constraint and own.is_primary_key == index.is_primary_key))
+        and same_definition(table, index, partition, own)
+    ]
+
+
+def same_definition(table: Table, index: Index, partition: Table, own: Index) -> bool:
+    """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
+
+    def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
+        return [replace(part, descending=False, nulls_first=False) for part in columns]
+
+    columns, include = _columns_for(table, partition, index)
+    facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "exclusion")
+    alike = all(getattr(own, fact) == getattr(index, fact) for fact in facts)
+    return alike and own.include == include and unordered(own.columns) == unordered(columns)
+
+
+async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: ForeignKey, *, empty: bool) -> Table:
+    ids = attnums_in(table, partition)
+    columns = tuple(ids[attnum] for attnum in key.columns)
+    deleted = tuple(ids[attnum] for attnum in key.delete_columns)
+    wanted = replace(key, columns=columns, delete_columns=deleted, parent=0)
+    for own in partition.foreign_keys:
+        if own.validated and replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted:
+            keys = tuple(replace(own, parent=key.oid) if other is own else other for other in partition.foreign_keys)
+            return await _put(ddl, replace(partition, foreign_keys=keys))
+    name = key.name
+    if name in (taken := build.constraint_names(partition)):
+        names = {column.id: column.name for column in partition.columns}
+        choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
+        name = next(choice for choice in choices if choice not in taken)
+    made = replace(wanted, oid=await ddl.new_oid(), name=name, parent=key.oid)
+    target = ddl.catalog.table_by_id(key.target)
+    assert target is not None, "a referenced table cannot be dropped alone"
+    if key.validated and not empty:
+        await keep_referenced(ddl, target)
+        await verify_foreign_key(ddl, partition, made, _now(ddl, target))
+    partition = await _put(ddl, replace(partition, foreign_keys=(*partition.foreign_keys, made)))
+    target = _now(ddl, target)
+    if partition.id not in target.referenced_by:
+        await _put(ddl, replace(target, referenced_by=(*target.referenced_by, partition.id)))
+    return _now(ddl, partition)
+
+
+async def _with_trigger(ddl: Ddl, table: Table, partition: Table, trigger: Trigger) -> Table:
+    if any(own.name == trigger.name for own in partition.triggers):
+        raise QueryError(f'trigger "{trigger.name}" for relation "{partition.name}" already exists', "42710")
+    ids = attnums_in(table, partition)
+    columns = tuple(ids[attnum] for attnum in trigger.columns)
+    made = replace(trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None)
+    return await _put(ddl, replace(partition, triggers=(*partition.triggers, made)))

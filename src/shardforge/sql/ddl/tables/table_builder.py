@@ -1,0 +1,518 @@
+"""From a definition to a table's descriptor: columns, keys, checks and foreign keys, each added to the one before.
+
+CREATE TABLE and ALTER TABLE share it: every function takes a `Table` and returns the next one. Nothing is written; what
+must be written besides (the target of a foreign key, the sequence of a serial column) is collected in `Extras`.
+Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c, src/backend/commands/{tablecmds,indexcmds}.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import TableId
+from shardforge.keys import can_be_key, is_shape
+from shardforge.scheduler.yielding import breathe
+from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.descriptors import (
+    ROWID_COLUMN,
+    ROWID_NAME,
+    Check,
+    Column,
+    ForeignKey,
+    Index,
+    IndexColumn,
+    Sequence,
+    Table,
+)
+from shardforge.sql.catalog.operator_classes import default_class
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find, missing, schema_of, shown, split_name, strings
+from shardforge.sql.ddl.privileges.statement_rights import may_reference
+from shardforge.sql.ddl.sequence_options import apply_options, options_by_name
+from shardforge.sql.ddl.tables.definition import (
+    CheckDefinition,
+    ColumnDefinition,
+    ForeignKeyDefinition,
+    KeyDefinition,
+    sort_keys_of,
+)
+from shardforge.sql.ddl.tables.partition_keys import check_unique
+from shardforge.sql.execute.constraints.key_types import check_comparable
+from shardforge.sql.stored.chosen_names import object_names
+from shardforge.sql.types.registry import type_by_oid
+from shardforge.sql.virtual.indexes import is_valid
+from shardforge.storedtypes import RECORD_OIDS
+
+INT8 = 20
+
+
+@dataclass(slots=True)
+class Extras:
+    """What a table's change brings along."""
+
+    sequences: list[Sequence] = field(default_factory=list)
+    targets: dict[int, Table] = field(default_factory=dict)
+    """Referenced tables with their new `referenced_by`."""
+
+
+def visible_columns(table: Table) -> list[Column]:
+    """The columns that a user sees."""
+    return [c for c in table.columns if not c.dropped and not c.hidden]
+
+
+def column_named(table: Table, name: str) -> Column | None:
+    """The visible column of that name."""
+    return next((c for c in visible_columns(table) if c.name == name), None)
+
+
+def existing_column(table: Table, name: str) -> Column:
+    """The column of that name. Raises: 42703."""
+    column = column_named(table, name)
+    if column is None:
+        if name in SYSTEM_COLUMNS:
+            raise QueryError(f'cannot alter system column "{name}"', "0A000")
+        raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
+    return column
+
+
+def primary_key(table: Table) -> Index | None:
+    """The PRIMARY KEY."""
+    return next((index for index in table.indexes if index.is_primary_key), None)
+
+
+def placing_key(table: Table) -> Index | None:
+    """The primary key that rows are kept under; None when that is a hidden row number."""
+    key = primary_key(table)
+    return key if key is not None and key.primary else None
+
+
+def public_indexes(table: Table) -> list[Index]:
+    """The indexes that a user sees: all but the hidden row number's."""
+    return [index for index in table.indexes if index.name]
+
+
+def next_column_id(table: Table) -> int:
+    """The next attnum; those of dropped columns are not used again."""
+    return max([c.id for c in table.columns if not c.hidden], default=0) + 1
+
+
+def constraint_names(table: Table) -> set[str]:
+    """The names of a table's constraints."""
+    names = {index.name for index in table.indexes if index.constraint}
+    names.update(check.name for check in table.checks)
+    names.update(key.name for key in table.foreign_keys)
+    return names
+
+
+def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
+    """The layout of rows written from now on."""
+    return tuple((c.id, c.type_oid) for c in table.columns if not c.dropped)
+
+
+# ---- columns -------------------------------------------------------------------------------------
+
+
+async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: Extras) -> Table:
+    """The table with one more column, its default bound and its sequence planned. Raises: 42701."""
+    breathe()  # a table may have 1,600, and each looks at those before it
+    others = [c for c in table.columns if not c.hidden]
+    if wanted.name in [c.name for c in others if not c.dropped]:
+        raise QueryError(f'column "{wanted.name}" of relation "{table.name}" already exists', "42701")
+    if wanted.name in SYSTEM_COLUMNS:
+        raise QueryError(f'column name "{wanted.name}" conflicts with a system column name', "42701")
+    column_id = next_column_id(table)
+    if column_id > 1600:
+        raise QueryError("tables can have at most 1600 columns", "54011")
+    default = wanted.default_text
+    if wanted.serial or wanted.identity:
+        sequence = await owned_sequence(ddl, table, wanted, column_id, extras)
+        extras.sequences.append(sequence)
+        if wanted.serial:
+            default = next_value_of(sequence)
+    column = Column(
+        id=column_id,
+        name=wanted.name,
+        type_oid=wanted.type_oid,
+        typmod=wanted.typmod,
+        not_null=wanted.not_null,
+        default=default,
+        identity=wanted.identity,
+        collation=wanted.collation,
+        domain=wanted.domain,
+    )
+    if wanted.default is not None:
+        column = replace(column, default=expressions.default(ddl, table, column, wanted.default))
+    comments = table.column_comments
+    if wanted.comment is not None:
+        comments = {**comments, column_id: wanted.comment}
+    hidden = [c for c in table.columns if c.hidden]
+    return replace(table, columns=(*others, column, *hidden), column_comments=comments)
+
+
+def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
+    """The table with a column's generation expression, if it has one. It may use every other column."""
+    if wanted.generated is None and wanted.generated_text is None:
+        return table
+    column = column_named(table, wanted.name)
+    assert column is not None, "the column has been added"
+    text = wanted.generated_text
+    if wanted.generated is not None:
+        text = expressions.generated(ddl, table, column, wanted.generated)
+    return replace_column(table, replace(column, generated=text))
+
+
+def replace_column(table: Table, column: Column) -> Table:
+    """The table with a changed column."""
+    return replace(table, columns=tuple(column if c.id == column.id else c for c in table.columns))
+
+
+SYSTEM_COLUMNS = frozenset({"ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"})
+
+
+def next_value_of(sequence: Sequence) -> str:
+    """The default of a serial column: the sequence by oid, so that a rename does not matter."""
+    return f"nextval('{sequence.id}'::regclass)"
+
+
+async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, column_id: int, extras: Extras) -> Sequence:
+    taken = [s.name for s in extras.sequences] + [table.name]
+    name = _wanted_name(ddl, table, wanted.identity_options, taken)
+    if name is None:
+        name = ddl.free_name(schema_of(ddl, table), object_names(table.name, wanted.name, "seq"), taken)
+    oid = await ddl.new_oid()
+    base = Sequence(
+        id=TableId(oid),
+        name=name,
+        schema_id=table.schema_id,
+        type_oid=wanted.type_oid,
+        owned_by=(table.id, column_id),
+        owner=table.owner,
+        storage_id=oid,
+        temporary_session=table.temporary_session,
+        identity=bool(wanted.identity),
+        unlogged=table.unlogged,
+    )
+    options = [
+        option
+        for option in wanted.identity_options
+        if option["DefElem"]["defname"] not in ("sequence_name", "owned_by")
+    ]
+    for option in list(options):
+        if option["DefElem"]["defname"] in ("logged", "unlogged"):
+            base = replace(base, unlogged=option["DefElem"]["defname"] == "unlogged")
+            options.remove(option)
+    return apply_options(ddl, base, options, created=True, identity=bool(wanted.identity))
+
+
+def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:
+    """What SEQUENCE NAME says among the options of an identity column, as dumps of a renamed table have it.
+
+    Raises: 42601 it is there twice, 42P01 another schema than the table's, 42P07 the name is taken.
+    """
+    given = options_by_name(options).get("sequence_name")
+    if given is None:
+        return None
+    schema_name, name = split_name(ddl, strings(given["List"]["items"]))
+    schema = schema_of(ddl, table)
+    if schema_name is not None and ddl.catalog.schema_for_lookup(schema_name, ddl.search_path) is not schema:
+        # PostgreSQL looks for the table beside its sequence.
+        raise QueryError(f'relation "{shown(schema_name, table.name)}" does not exist', "42P01")
+    if name in taken:
+        raise QueryError(f'relation "{name}" already exists', "42P07")
+    ddl.ensure_free(schema, name)
+    return name
+
+
+# ---- keys ----------------------------------------------------------------------------------------
+
+
+def add_rowid(table: Table) -> Table:
+    """The table with the hidden row number that stands in for a primary key."""
+    column = Column(ROWID_COLUMN, ROWID_NAME, INT8, not_null=True, hidden=True)
+    types = {c.id: c.type_oid for c in table.columns}
+    parts = [IndexColumn(i, type_oid=types[i]) for i in table.sharding.shard_key]
+    parts.append(IndexColumn(ROWID_COLUMN, type_oid=INT8))
+    index = Index(TableId(0), "", 1, tuple(parts), unique=True, primary=True)
+    return replace(table, columns=(*table.columns, column), indexes=(index, *table.indexes))
+
+
+async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str = "public") -> Table:
+    """The table with a PRIMARY KEY or UNIQUE constraint's index (a primary key comes first).
+
+    Raises: 42P16 second primary key, 42703 no such column, 42701 a column twice.
+    """
+    word = "primary key" if wanted.primary else "unique"
+    if wanted.primary and primary_key(table) is not None:
+        raise QueryError(
+            f'multiple primary keys for table "{table.name}" are not allowed', "42P16", position=wanted.position
+        )
+    columns = [_key_column(table, name, wanted.position) for name in wanted.columns]
+    for position, column in enumerate(columns):
+        if column in columns[:position]:
+            raise QueryError(
+                f'column "{column.name}" appears twice in {word} constraint', "42701", position=wanted.position
+            )
+    for column in columns:
+        require_order(column.type_oid)
+    include = tuple(_key_column(table, name, wanted.position).id for name in wanted.include)
+    schema = schema_of(ddl, table)
+    taken = [index.name for index in table.indexes] + [table.name]
+    if wanted.name is not None:
+        if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
+            raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
+        if wanted.name in constraint_names(table):
+            raise duplicate_constraint(wanted.name, table.name)
+        name = wanted.name
+    else:
+        if wanted.primary:
+            label = object_names(table.name, None, "pkey")
+        else:
+            label = object_names(table.name, "_".join(wanted.columns + wanted.include), "key")
+        name = ddl.free_name(schema, label, {*taken, *constraint_names(table)})
+    if wanted.primary:
+        for column in columns:
+            table = replace_column(table, replace(column, not_null=True))
+    oid = TableId(await ddl.new_oid())
+    placing = wanted.primary and not wanted.deferrable
+    if (wanted.primary or wanted.deferrable) and any(is_loose(c.collation) for c in columns):
+        word = "PRIMARY KEY" if wanted.primary else "a deferrable UNIQUE constraint"
+        raise unsupported(f"{word} over a column with a nondeterministic collation", hint="Use UNIQUE.")
+    index = Index(
+        id=oid,
+        name=name,
+        number=1 if placing else oid,
+        columns=tuple(IndexColumn(c.id, type_oid=c.type_oid, sort_keys=sort_keys_of(c.collation)) for c in columns),
+        unique=not wanted.deferrable,
+        primary=placing,
+        constraint=True,
+        constraint_oid=await ddl.new_oid(),
+        include=include,
+        state=state,
+        deferrable=wanted.deferrable,
+        initially_deferred=wanted.initially_deferred,
+        declared_primary=wanted.primary and not placing,
+        nulls_not_distinct=wanted.nulls_not_distinct,
+    )
+    check_unique(table, index)
+    if placing:
+        return replace(table, indexes=(index, *table.indexes))
+    return with_index(table, index)
+
+
+def with_index(table: Table, index: Index) -> Table:
+    """The table with one more secondary index."""
+    return replace(table, indexes=(*table.indexes, index))
+
+
+def replace_index(table: Table, index: Index) -> Table:
+    """The table with a changed index."""
+    return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
+
+
+def _key_column(table: Table, name: str, position: int) -> Column:
+    column = column_named(table, name)
+    if column is None:
+        if name in SYSTEM_COLUMNS:
+            raise QueryError("index creation on system columns is not supported", "0A000")
+        raise QueryError(f'column "{name}" named in key does not exist', "42703", position=position)
+    return column
+
+
+def require_order(type_oid: int, method: str = "btree") -> None:
+    """42704 (or 0A000) for a type whose values cannot be keys of such an index."""
+    if can_be_key(type_oid) or (method in ("gist", "spgist", "brin") and is_shape(type_oid)):
+        return
+    if type_oid in RECORD_OIDS and method in ("btree", "hash"):
+        return  # as in PostgreSQL, a field without an order fails when a value is indexed
+    found = type_by_oid(type_oid)
+    if default_class(method, type_oid) is not None:
+        raise unsupported(f"a {method} index over type {found.display}")
+    raise QueryError(
+        f'data type {found.display} has no default operator class for access method "{method}"',
+        "42704",
+        hint="You must specify an operator class for the index or define a default operator class for the data type.",
+    )
+
+
+def duplicate_constraint(name: str, table: str) -> QueryError:
+    """The error for a constraint name that the table has already."""
+    return QueryError(f'constraint "{name}" for relation "{table}" already exists', "42710")
+
+
+# ---- checks --------------------------------------------------------------------------------------
+
+
+async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+    """The table with a CHECK constraint. Raises: 42710, 42804, and what binding raises."""
+    if wanted.name in constraint_names(table):
+        raise duplicate_constraint(wanted.name, table.name)
+    return replace(table, checks=(*table.checks, await new_check(ddl, table, wanted)))
+
+
+async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
+    """The CHECK that a definition asks for. Raises: 42804, 42P16, and what binding raises."""
+    if wanted.expression is not None:
+        text, used = expressions.check(ddl, table, wanted.expression)
+    else:
+        assert wanted.text is not None, "a check has an expression"
+        text, used = wanted.text, set()
+    name = wanted.name
+    if name is None:
+        column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None
+        name = _free(object_names(table.name, column, "check"), constraint_names(table))
+    if wanted.no_inherit and table.partitioning is not None:
+        raise QueryError(f'cannot add NO INHERIT constraint to partitioned table "{table.name}"', "42P16")
+    return Check(await ddl.new_oid(), name, text, wanted.validated, wanted.no_inherit)
+
+
+def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
+    """The table's CHECK that also stands for another of the same name, where one of the two is inherited.
+
+    Raises: 42710 when they differ, 42P17 when one of them would not hold for all rows and children.
+    """
+    own = next((check for check in table.checks if check.name == other.name), None)
+    if own is None or own.expression != other.expression:
+        raise duplicate_constraint(other.name, table.name)
+    reason = "non-inherited" if own.no_inherit else "inherited" if other.no_inherit else ""
+    if not reason and other.validated and not own.validated:
+        reason = "NOT VALID"
+    if reason:
+        message = f'constraint "{own.name}" conflicts with {reason} constraint on relation "{table.name}"'
+        raise QueryError(message, "42P17")
+    ddl.notice(f'merging constraint "{own.name}" with inherited definition')
+    return own
+
+
+def _free(wanted: Iterable[str], used: set[str]) -> str:
+    return next(name for name in wanted if name not in used)
+
+
+# ---- foreign keys --------------------------------------------------------------------------------
+
+
+async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras) -> Table:
+    """The table with a foreign key; its target is put into `extras`. Raises: 42830, 42804, 42P01, 42703."""
+    columns = [_referencing_column(table, name) for name in wanted.columns]
+    target = _target(ddl, table, wanted, extras)
+    if target.temporary_session != table.temporary_session:
+        kind = "temporary" if table.temporary_session else "permanent"
+        raise QueryError(f"constraints on {kind} tables may reference only {kind} tables", "42P16")
+    target_columns = _target_columns(ddl, target, wanted)
+    if len(columns) != len(target_columns):
+        raise QueryError("number of referencing and referenced columns for foreign key disagree", "42830")
+    names = constraint_names(table)
+    if wanted.name is not None and wanted.name in names:
+        raise duplicate_constraint(wanted.name, table.name)
+    name = wanted.name or _free(object_names(table.name, "_".join(wanted.columns), "fkey"), names)
+    for column in columns:
+        if column.generated is not None:
+            _check_generated(wanted)
+    key = ForeignKey(
+        oid=await ddl.new_oid(),
+        name=name,
+        columns=tuple(c.id for c in columns),
+        target=target.id,
+        target_columns=tuple(c.id for c in target_columns),
+        on_delete=wanted.on_delete,
+        on_update=wanted.on_update,
+        match_full=wanted.match_full,
+        deferrable=wanted.deferrable,
+        initially_deferred=wanted.initially_deferred,
+        validated=wanted.validated,
+        delete_columns=_delete_columns(table, columns, wanted),
+    )
+    check_comparable(table, key, target)
+    if target.id != table.id:
+        may_reference(ddl, target, key.target_columns)
+    table = replace(table, foreign_keys=(*table.foreign_keys, key))
+    if target.id == table.id:
+        return replace(table, referenced_by=_with(table.referenced_by, table.id))
+    extras.targets[target.id] = replace(
+        target, referenced_by=_with(target.referenced_by, table.id), version=target.version + 1
+    )
+    return table
+
+
+def _delete_columns(table: Table, columns: list[Column], wanted: ForeignKeyDefinition) -> tuple[int, ...]:
+    chosen = []
+    for name in wanted.delete_columns:
+        column = _referencing_column(table, name)
+        if column not in columns:
+            raise QueryError(f'column "{name}" referenced in ON DELETE SET action must be part of foreign key', "42P10")
+        if column.id not in chosen:
+            chosen.append(column.id)
+    return tuple(chosen)
+
+
+def _with(ids: tuple[TableId, ...], added: TableId) -> tuple[TableId, ...]:
+    return ids if added in ids else (*ids, added)
+
+
+def _check_generated(wanted: ForeignKeyDefinition) -> None:
+    for word, action in (("DELETE", wanted.on_delete), ("UPDATE", wanted.on_update)):
+        if action in "nd" or (word == "UPDATE" and action == "c"):
+            raise QueryError(
+                f"invalid ON {word} action for foreign key constraint containing generated column",
+                "42601",
+            )
+
+
+def _referencing_column(table: Table, name: str) -> Column:
+    column = column_named(table, name)
+    if name in SYSTEM_COLUMNS:
+        raise QueryError("system columns cannot be used in foreign keys", "0A000")
+    if column is None:
+        raise QueryError(f'column "{name}" referenced in foreign key constraint does not exist', "42703")
+    return column
+
+
+def _target(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras) -> Table:
+    schema = schema_of(ddl, table)
+    named = wanted.target.get("schemaname")
+    if wanted.target["relname"] == table.name and named in (None, schema.name):
+        own = ddl.catalog.relation(named, table.name, ddl.search_path)
+        if own is None or own.id == table.id:
+            return table
+    found = find(ddl, wanted.target)
+    if found is None:
+        raise missing(ddl, wanted.target)
+    if not isinstance(found, Table):
+        raise QueryError(f'referenced relation "{found.name}" is not a table', "42809")
+    return extras.targets.get(found.id, found)
+
+
+def _target_columns(ddl: Ddl, target: Table, wanted: ForeignKeyDefinition) -> list[Column]:
+    if not wanted.target_columns:
+        key = primary_key(target)
+        if key is None or not is_valid(ddl.catalog, target, key):
+            raise QueryError(f'there is no primary key for referenced table "{target.name}"', "42704")
+        if key.deferrable:
+            raise QueryError(f'cannot use a deferrable primary key for referenced table "{target.name}"', "55000")
+        by_id = {c.id: c for c in target.columns}
+        return [by_id[part.column_id] for part in key.columns]
+    columns = [_referencing_column(target, name) for name in wanted.target_columns]
+    ids = sorted(c.id for c in columns)
+    for index in target.indexes:
+        plain = all(part.column_id and part.expression is None for part in index.columns)
+        if (
+            index.unique
+            and index.predicate is None
+            and plain
+            and is_valid(ddl.catalog, target, index)
+            and sorted(part.column_id for part in index.columns) == ids
+        ):
+            return columns
+    if any(
+        index.deferrable and not index.exclusion and sorted(part.column_id for part in index.columns) == ids
+        for index in target.indexes
+    ):
+        raise QueryError(f'cannot use a deferrable unique constraint for referenced table "{target.name}"', "55000")
+    raise QueryError(
+        f'there is no unique constraint matching given keys for referenced table "{target.name}"',
+        "42830",
+    )

@@ -1,0 +1,114 @@
+"""TRUNCATE: a new, empty storage for each table; the old rows are removed once the transaction commits.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.inheritance import children_of, is_private
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.ddl.context import Ddl, DdlContext, Node
+from shardforge.sql.ddl.drop.dependencies import visible_name
+from shardforge.sql.ddl.names import find_table
+from shardforge.sql.ddl.sequence_ddl import restarted
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.partitions import lineage
+from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.dml.triggers import TRUNCATE, Triggers, triggers_of
+
+
+async def truncate(ddl: Ddl, node: Node) -> str:
+    """TRUNCATE [RESTART IDENTITY] [CASCADE]."""
+    tables: dict[int, Table] = {}
+    for item in node["relations"]:
+        found = find_table(ddl, item["RangeVar"])
+        assert found is not None, "a missing table is an error here"
+        if found.query is not None:
+            raise QueryError(f'"{found.name}" is not a table', "42809")
+        if found.partitioning is not None and not item["RangeVar"].get("inh"):
+            hint = "Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly."
+            raise QueryError("cannot truncate only a partitioned table", "42809", hint=hint)
+        tables[found.id] = await ddl.lock_exclusively(found)
+        if item["RangeVar"].get("inh"):
+            await _partitions(ddl, tables, found)
+    await _referencing(ddl, tables, cascade=node.get("behavior") == "DROP_CASCADE")
+    for table in tables.values():
+        await refuse_in_use(ddl, table, "TRUNCATE")
+    firing = _triggers(ddl, tables.values())
+    run = Run(ddl.ctx.execution, ()) if firing else None
+    if run is not None:
+        for triggers in firing:
+            await triggers.begin(TRUNCATE, run)
+    for table in tables.values():
+        await empty(ddl, table)
+    if node.get("restart_seqs"):
+        for sequence in list(ddl.catalog.sequences()):
+            if sequence.owned_by is not None and sequence.owned_by[0] in tables:
+                locked = await ddl.lock_exclusively(sequence)
+                changed = await restarted(ddl, locked, None)
+                await ddl.put(replace(changed, version=locked.version + 1))
+    if run is not None:
+        for triggers in firing:
+            await triggers.end(TRUNCATE, run)
+        await run.finish()
+    return "TRUNCATE TABLE"
+
+
+async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
+    """Add the partitions of a table, which hold its rows, or its descendants."""
+    for partition in (*partitions_of(ddl.catalog, table), *children_of(ddl.catalog, table)):
+        if partition.id not in tables and not is_private(ddl.catalog, partition, ddl.search_path):
+            tables[partition.id] = await ddl.lock_exclusively(partition)
+            await _partitions(ddl, tables, partition)
+
+
+def _triggers(ddl: Ddl, tables: Iterable[Table]) -> list[Triggers]:
+    """The triggers of those of the tables that have some."""
+    found = (triggers_of(table, ddl.catalog.qualified_name(table)[0], {}) for table in tables)
+    return [triggers for triggers in found if triggers is not None]
+
+
+async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> None:
+    """Add the tables that reference these under CASCADE; 0A000 without."""
+    waiting = list(tables.values())
+    while waiting:
+        target = waiting.pop(0)
+        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]  # a reference may be to their rows too
+        for oid in dict.fromkeys(oid for table in above if table is not None for oid in table.referenced_by):
+            other = ddl.catalog.table_by_id(oid)
+            if other is None or oid in tables:
+                continue
+            if not cascade:
+                raise QueryError(
+                    "cannot truncate a table referenced in a foreign key constraint",
+                    "0A000",
+                    detail=f'Table "{other.name}" references "{target.name}".',
+                    hint=f'Truncate table "{other.name}" at the same time, or use TRUNCATE ... CASCADE.',
+                )
+            ddl.notice(f'truncate cascades to table "{visible_name(ddl, other)}"')
+            found: dict[int, Table] = {oid: await ddl.lock_exclusively(other)}
+            if other.partitioning is not None:  # children do not inherit a foreign key
+                await _partitions(ddl, found, other)
+            waiting += [table for oid, table in found.items() if oid not in tables]
+            tables |= found
+
+
+async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
+    """ON COMMIT DELETE ROWS: of this table alone, and without its triggers."""
+    ddl = Ddl(ctx)
+    await empty(ddl, await ddl.lock_exclusively(table))
+
+
+async def empty(ddl: Ddl, table: Table) -> Table:
+    """Give the table a new storage without rows."""
+    await ddl.mark_dropped(table)
+    changed = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
+    with ddl.permitted():
+        await ddl.put(changed)
+    return changed

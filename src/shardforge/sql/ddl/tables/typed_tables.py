@@ -1,0 +1,89 @@
+"""Typed tables (CREATE TABLE ... OF): tables that have the columns of a composite type, and change only with it.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecAddOf, find_typed_table_dependencies).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import zip_longest
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import CompositeType, Table, fields_of
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.types import require_storable, require_usage, type_name
+from shardforge.sql.ddl.usertypes.common import shown_type
+
+_OF_THE_TYPE: Final = {
+    "AT_AddColumn": "add column to",
+    "AT_DropColumn": "drop column from",
+    "AT_AlterColumnType": "alter column type of",
+    "AT_AddInherit": "change inheritance of",
+}
+
+
+async def table_type(ddl: Ddl, node: Node) -> CompositeType:
+    """The type that OF names, locked so that it keeps its attributes. Raises: 42704, 42809, 42501."""
+    written = type_name(ddl, node)
+    found = None if written.domain else ddl.catalog.row_type(written.oid)
+    if not isinstance(found, CompositeType):
+        raise QueryError(f"type {shown_type(ddl, written.domain or written.oid)} is not a composite type", "42809")
+    require_usage(ddl, found.id)
+    require_storable(ddl, found.id)
+    return await ddl.lock_type(found, TableLockMode.ACCESS_SHARE)
+
+
+def check_commands(table: Table, commands: Iterable[Node]) -> None:
+    """Raises: 42809 for a command of ALTER TABLE that would make a typed table differ from its type."""
+    for command in commands if table.of_type else ():
+        if command["subtype"] in _OF_THE_TYPE:
+            raise QueryError(f"cannot {_OF_THE_TYPE[command['subtype']]} typed table", "42809")
+
+
+def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Table]:
+    """The typed tables that change with a type. Raises: 2BP01 when there are some, and CASCADE is not given."""
+    tables = sorted((table for table in ddl.catalog.tables() if table.of_type == found.id), key=lambda table: table.id)
+    if tables and not cascade:
+        raise QueryError(
+            f'cannot alter type "{found.name}" because it is the type of a typed table',
+            "2BP01",
+            hint="Use ALTER ... CASCADE to alter the typed tables too.",
+        )
+    return tables
+
+
+async def add_type(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ALTER TABLE ... OF: the table has the type's columns, in their order. Raises: 42804, 42809."""
+    found = await table_type(ddl, command["def"]["TypeName"])
+    if table.bound is not None or (table.inheritance is not None and table.inheritance.parents):
+        raise QueryError("typed tables cannot inherit", "42809")
+    for wanted, own in zip_longest(found.columns, fields_of(table)):
+        if own is None:
+            problem = f'is missing column "{wanted.name}"'
+        elif wanted is None:
+            problem = f'has extra column "{own.name}"'
+        elif own.name != wanted.name:
+            problem = f'has column "{own.name}" where type requires "{wanted.name}"'
+        elif any(getattr(own, fact) != getattr(wanted, fact) for fact in ("type_oid", "typmod", "domain", "collation")):
+            problem = f'"{table.name}" has different type for column "{own.name}"'
+        else:
+            continue
+        raise QueryError(f"table {problem}", "42804")
+    return await _put(ddl, table, found.id)
+
+
+async def drop_type(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ALTER TABLE ... NOT OF. Raises: 42809."""
+    if not table.of_type:
+        raise QueryError(f'"{table.name}" is not a typed table', "42809")
+    return await _put(ddl, table, 0)
+
+
+async def _put(ddl: Ddl, table: Table, of_type: int) -> Table:
+    changed = replace(table, of_type=of_type, version=table.version + 1)
+    await ddl.put(changed)
+    return changed

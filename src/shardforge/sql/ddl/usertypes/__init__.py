@@ -1,0 +1,1 @@
+"""DDL of types, domains, casts, collations and objects of text search."""

@@ -1,0 +1,177 @@
+"""What follows from new fields of a row type that is in use: a composite type, or that of a table or view.
+
+A stored value says which fields it has. So the tables with such values are written again, under their exclusive locks.
+Their defaults, checks and index expressions are kept as text, and get the new fields too.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (find_composite_type_dependencies).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace as replace_fields
+from typing import Any
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, RowType, Table, View, fields_of
+from shardforge.sql.catalog.policies import queries_of
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.typenames import row_types_of, types_named, types_of, types_of_domain
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import Evaluate
+from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes.statistics import statistics_of
+from shardforge.sql.ddl.tables.table_texts import retexted
+from shardforge.sql.ddl.types import require_storable
+from shardforge.sql.ddl.usertypes.common import composites_over
+from shardforge.sql.execute.dml.rowwriter import stored_positions
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.types.record import changed_records
+from shardforge.sql.types.values import Record
+from shardforge.storedtypes import RECORD_OIDS
+
+
+class _Attributes:
+    """The attributes of a type before and after a change."""
+
+    def __init__(self, found: RowType, columns: tuple[Column, ...]) -> None:
+        self._oid = found.type_oid
+        self._before = fields_of(found)
+        before = {column.id: place for place, column in enumerate(self._before)}
+        self._sources = [before.get(column.id) for column in columns]
+        """For each attribute, where an old value has it."""
+        self._types = tuple(column.type_oid for column in columns)
+        self._names = tuple(column.name for column in columns)
+
+    def record(self, value: Record, oid: int) -> Record:
+        """A value with the new attributes, if it is of the type."""
+        if oid != self._oid:
+            return value
+        return Record([None if place is None else value[place] for place in self._sources], self._types, self._names)
+
+    def node(self, node: Any) -> tree.Expression | None:
+        """An expression that makes or reads such a value. Raises: 0A000 where it reads an attribute that goes."""
+        if isinstance(node, tree.RowExpr) and node.type == self._oid:
+            args = tuple(
+                tree.Const(None, oid) if place is None else walk.rewrite(node.args[place], self.node)
+                for place, oid in zip(self._sources, self._types, strict=True)
+            )
+            return tree.RowExpr(args, self._names, node.type)
+        if isinstance(node, tree.FieldSelect) and node.arg.type == self._oid:
+            if node.offset not in self._sources:
+                name = self._before[node.offset].name
+                raise unsupported(
+                    f'dropping attribute "{name}" while a constraint, index or generated column names it',
+                    hint="Drop that first.",
+                )
+            return replace_fields(node, arg=walk.rewrite(node.arg, self.node), offset=self._sources.index(node.offset))
+        return None
+
+
+def _using(ddl: Ddl, found: RowType) -> set[int]:
+    return {found.type_oid} | composites_over(ddl, {found.type_oid})
+
+
+def _word(found: RowType) -> str:
+    return "type" if isinstance(found, CompositeType) else "table"
+
+
+def _columns(table: Table, using: set[int]) -> list[Column]:
+    return [column for column in table.columns if not column.dropped and column.type_oid & ~1 in using]
+
+
+def refuse_stored(ddl: Ddl, found: RowType) -> None:
+    """0A000 when a table has values of the type."""
+    using = _using(ddl, found)
+    what = "it" if isinstance(found, CompositeType) else "its row type"
+    for table in ddl.catalog.tables():
+        used = [f"{table.name}.{column.name}" for column in _columns(table, using)]
+        used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, using)]
+        if used:
+            message = f'cannot alter {_word(found)} "{found.name}" because column "{used[0]}" uses {what}'
+            raise QueryError(message, "0A000")
+
+
+def _has_key_of(index: Index, using: set[int]) -> bool:
+    return any(part.type_oid & ~1 in using for part in index.columns)
+
+
+def check_not_member(ddl: Ddl, found: RowType, columns: Sequence[Column]) -> None:
+    """Raises: 42P16 when a row type with these fields would contain itself."""
+    rows = {column.type_oid & ~1 for column in columns if column.type_oid in RECORD_OIDS}
+    if rows and not rows.isdisjoint(_using(ddl, found)):
+        raise QueryError(f"composite type {found.name} cannot be made a member of itself", "42P16")
+
+
+@asynccontextmanager
+async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -> AsyncIterator[None]:
+    """Around the change that gives a locked type, table or view these fields: its stored values get them too.
+
+    A field with a new id is NULL in the values that there are.
+    """
+    using = _using(ddl, found)
+    types = types_of if isinstance(found, CompositeType) else row_types_of
+    users = [table for table in ddl.catalog.tables() if table.id != found.id and types(table) & using]
+    attributes = _Attributes(found, columns)
+    tables = [await ddl.lock_exclusively(table) for table in sorted(users, key=lambda table: table.id)]
+    for what in _unchangeable(ddl, found, using, tables):
+        hint = "Drop it and create it again afterwards."
+        raise unsupported(f'altering {_word(found)} "{found.name}" while {what} may name it', hint=hint)
+    changed = [_with_expressions(ddl, table, attributes) for table in tables]
+    yield
+    with ddl.permitted():  # the tables may be others'
+        for old, new in zip(tables, changed, strict=True):
+            values = {column.id: _value(old, column, attributes) for column in _columns(old, using)}
+            if values:
+                require_storable(ddl, found.type_oid)
+            if (values or any(_has_key_of(index, using) for index in old.indexes)) and old.partitioning is None:
+                await rewrite_columns(ddl, old, new, values)
+            elif new != old:
+                await ddl.put(replace(new, version=old.version + 1))
+
+
+def _value(table: Table, column: Column, attributes: _Attributes) -> Evaluate:
+    place = stored_positions(table)[column.id]
+    return lambda row: changed_records(row[place], column.type_oid, attributes.record)
+
+
+def _with_expressions(ddl: Ddl, table: Table, attributes: _Attributes) -> Table:
+    new = retexted(ddl, table, table, attributes.node)
+    return replace(new, columns=tuple(_with_default(ddl, column, attributes) for column in new.columns))
+
+
+def _with_default(ddl: Ddl, column: Column, attributes: _Attributes) -> Column:
+    if column.dropped or column.default is None or "ROW(" not in column.default:
+        return column
+    return replace(column, default=expressions.changed_default(ddl, column, attributes.node))
+
+
+def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]) -> Iterator[str]:
+    """What is kept as text that may make or read values of these types, and is not written again."""
+    columns = {(table.id, column.id) for table in tables for column in _columns(table, using)}
+
+    def uses(query: View | Rule) -> bool:
+        return not using.isdisjoint(query.depends_on_types) or not columns.isdisjoint(query.depends_on_columns)
+
+    def names(text: str | None) -> bool:
+        return text is not None and ("ROW(" in text or not using.isdisjoint(types_named(text)))
+
+    if isinstance(found, CompositeType):  # queries follow the columns of a table by themselves: see `views.query`
+        yield from (f'view "{relation.name}"' for relation, query in ddl.catalog.queries() if uses(query))
+        yield from (f'rule "{rule.name}"' for _, rule in ruled(ddl.catalog) if uses(rule))
+        for table in ddl.catalog.tables():
+            policies = (policy for policy, field in queries_of(table) if uses(getattr(policy, field)))
+            yield from (f'policy "{policy.name}"' for policy in policies)
+    for table in tables:
+        yield from (f'trigger "{trigger.name}"' for trigger in table.triggers if names(trigger.condition))
+    for counted in statistics_of(ddl.catalog, [table.id for table in tables]):
+        if any(map(names, counted.expressions)):
+            yield f'statistics object "{counted.name}"'
+    for domain in ddl.catalog.domains():
+        texts = (domain.default, *(check.expression for check in domain.checks))
+        if types_of_domain(domain) & using and any(map(names, texts)):
+            yield f'domain "{domain.name}"'

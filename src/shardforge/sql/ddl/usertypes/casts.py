@@ -1,0 +1,130 @@
+"""CREATE CAST and DROP CAST. A cast is kept with the function that it calls, one through text with `textin`.
+
+Source: PostgreSQL 15, src/backend/commands/functioncmds.c (CreateCast).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql import pgdata
+from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Routine, UserType
+from shardforge.sql.catalog.routine_parts import Cast
+from shardforge.sql.catalog.routines import row_of
+from shardforge.sql.catalog.usertypes import base_of
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import strings
+from shardforge.sql.ddl.routines.functions import find_routine
+from shardforge.sql.ddl.routines.operators import carrier
+from shardforge.sql.ddl.types import require_usage, type_name
+from shardforge.sql.ddl.usertypes.common import shown_type
+from shardforge.storedtypes import kind_of
+
+_CONTEXTS: Final = {"COERCION_IMPLICIT": "i", "COERCION_ASSIGNMENT": "a", "COERCION_EXPLICIT": "e"}
+_TEXTIN: Final = 46
+
+
+def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
+    """The types as they are written. No value has a domain for its type, so a cast of one is never chosen."""
+    source, target = type_name(ddl, first["TypeName"]), type_name(ddl, second["TypeName"])
+    return source.domain or source.oid, target.domain or target.oid
+
+
+async def create_cast(ddl: Ddl, node: Node) -> str:
+    """CREATE CAST. Raises: 42704, 42710, 42P17, 42501, 42883."""
+    source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
+    shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
+    _check_owner(ddl, source, target)
+    require_usage(ddl, source)
+    require_usage(ddl, target)
+    if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
+        end = "source" if source in DOMAIN_OIDS else "target"
+        ddl.ctx.notice("WARNING", "42809", f"cast will be ignored because the {end} data type is a domain")
+    if (source, target) in ddl.catalog.routines.casts or (source, target) in pgdata.casts():
+        raise QueryError(f"cast from type {shown} already exists", "42710")
+    if "func" in node:
+        routine, method = _function(ddl, node["func"], source, target), "f"
+    else:
+        routine, method = carrier(ddl, _TEXTIN), "i" if node.get("inout") else "b"
+    if source == target and method != "f":
+        raise QueryError("source data type and target data type are the same", "42P17")
+    if method == "b":
+        _check_same_form(ddl, source, target)
+    made = Cast(await ddl.new_oid(), source, target, _CONTEXTS[node["context"]], method)
+    with ddl.permitted():
+        await ddl.put(replace(routine, casts=(*routine.casts, made), version=routine.version + 1))
+    return "CREATE CAST"
+
+
+def _check_owner(ddl: Ddl, source: int, target: int) -> None:
+    """42501 unless one of the types is the user's."""
+    access, ends = ddl.ctx.access, (source, target)
+    if access is not None and not any((found := ddl.catalog.type_by_id(oid)) and access.owns(found) for oid in ends):
+        names = " or type ".join(shown_type(ddl, oid) for oid in ends)
+        raise QueryError(f"must be owner of type {names}", "42501")
+
+
+def _check_same_form(ddl: Ddl, source: int, target: int) -> None:
+    if ddl.ctx.access is not None:
+        raise QueryError("must be superuser to create a cast WITHOUT FUNCTION", "42501")
+    if not kind_of(source) or kind_of(source) != kind_of(target) or kind_of(source) == "enum":
+        raise QueryError("source and target data types are not physically compatible", "42P17")
+
+
+def _below(ddl: Ddl, oid: int) -> int:
+    return type_below_domain(ddl.catalog, oid, "", array=False).oid if oid in DOMAIN_OIDS else oid
+
+
+def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
+    types = tuple(type_name(ddl, item["TypeName"]).oid for item in node.get("objargs", []))
+    own = next((row for row in pgdata.procs_named(strings(node["objname"])[-1]) if row.proargtypes == types), None)
+    routine = find_routine(ddl, node, "OBJECT_FUNCTION") if own is None else carrier(ddl, own.oid)
+    assert routine is not None, "a missing function is an error"
+    row = row_of(routine)
+    if not 1 <= len(row.proargtypes) <= 3:
+        raise QueryError("cast function must take one to three arguments", "42P17")
+    if row.proargtypes[0] != _below(ddl, source):
+        words = "argument of cast function must match or be binary-coercible from source data type"
+        raise QueryError(words, "42P17")
+    if row.prorettype != _below(ddl, target):
+        words = "return data type of cast function must match or be binary-coercible to target data type"
+        raise QueryError(words, "42P17")
+    return routine
+
+
+async def drop_cast(ddl: Ddl, node: Node) -> str:
+    """DROP CAST. Raises: 42704, 42501, 2BP01."""
+    (item,) = node["objects"]
+    source, target = _types(ddl, *item["List"]["items"])
+    found = ddl.catalog.routines.casts.get((source, target))
+    if found is None:
+        text = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)}"
+        if (source, target) in pgdata.casts():
+            raise QueryError(f"cannot drop {text} because it is required by the database system", "2BP01")
+        if not node.get("missing_ok"):
+            raise QueryError(f"{text} does not exist", "42704")
+        ddl.notice(f"{text} does not exist, skipping")
+        return "DROP CAST"
+    _check_owner(ddl, source, target)
+    await _without(ddl, found[0].routine, {found[1].oid})
+    return "DROP CAST"
+
+
+async def drop_casts_of(ddl: Ddl, types: list[UserType]) -> None:
+    """Remove the casts from and to types that go."""
+    gone = {found.id for found in types}
+    for known, cast in list(ddl.catalog.routines.casts.values()):
+        if {base_of(cast.source), base_of(cast.target)} & gone:
+            left = ddl.catalog.routines.stored(known.routine.id)
+            if left is not None:
+                await _without(ddl, left, {cast.oid})
+
+
+async def _without(ddl: Ddl, routine: Routine, oids: set[int]) -> None:
+    casts = tuple(cast for cast in routine.casts if cast.oid not in oids)
+    with ddl.permitted():
+        await ddl.put(replace(routine, casts=casts, version=routine.version + 1))

@@ -1,0 +1,110 @@
+"""CREATE COLLATION and ALTER COLLATION ... REFRESH VERSION.
+
+Source: PostgreSQL 15, src/backend/commands/collationcmds.c.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.collations import UTF8, libc_collations
+from shardforge.sql.catalog.named_objects import Collation
+from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.named_objects import altered_object, creation_place
+from shardforge.sql.ddl.names import checked_name, position_of, strings
+from shardforge.sql.ddl.usertypes.text_search import option_text
+from shardforge.sql.functions.strings.collators import collation_key, rules_version
+
+_OPTIONS: Final = frozenset(
+    {"from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"}
+)  # fmt: skip
+_BYTE_ORDERS: Final = frozenset({"C", "POSIX", "C.UTF-8", "C.utf8"})
+"""Locales of the C library that every system has."""
+
+
+async def create_collation(ddl: Ddl, node: Node) -> str:
+    """CREATE COLLATION."""
+    schema, name = creation_place(ddl, strings(node["defnames"]))
+    if ddl.catalog.objects.named(Collation, schema.id, name) is not None:
+        message = f'collation "{name}" already exists'
+        if not node.get("if_not_exists"):
+            raise QueryError(message, "42710")
+        ddl.notice(f"{message}, skipping", "42710")
+        return "CREATE COLLATION"
+    given = _options(node)
+    if "from" in given:
+        if len(given) > 1:
+            raise QueryError(
+                "conflicting or redundant options",
+                "42601",
+                detail="FROM cannot be specified together with any other options.",
+            )
+        copied = object_named(ddl.catalog, Collation, strings(given["from"]["List"]["items"]), ddl.search_path)
+        if copied.provider == "d":
+            raise QueryError('collation "default" cannot be copied', "42P17")
+        made = replace(copied, comment=None, version=1)
+    else:
+        made = _described({name: option_text(value) for name, value in given.items()})
+    if made.provider == "i" and made.locale is not None:
+        collation_key(made.locale)
+        made = replace(made, library=made.library or rules_version(made.locale))
+    await ddl.put(replace(made, id=await ddl.new_oid(), name=checked_name(name), schema_id=schema.id, owner=ddl.owner))
+    return "CREATE COLLATION"
+
+
+def _options(node: Node) -> dict[str, Node]:
+    given: dict[str, Node] = {}
+    for item in node["definition"]:
+        option = item["DefElem"]
+        name = option["defname"]
+        if name not in _OPTIONS:
+            raise QueryError(f'collation attribute "{name}" not recognized', "42601", position=position_of(option))
+        if name in given:
+            raise QueryError("conflicting or redundant options", "42601", position=position_of(option))
+        given[name] = option.get("arg", {"String": {"sval": "true"}})
+    return given
+
+
+def _described(given: dict[str, str]) -> Collation:
+    """The collation of these options. Raises: 42601, 42P17, 0A000, 22023."""
+    if "locale" in given and not given.keys().isdisjoint(("lc_collate", "lc_ctype")):
+        detail = "LOCALE cannot be specified together with LC_COLLATE or LC_CTYPE."
+        raise QueryError("conflicting or redundant options", "42601", detail=detail)
+    provider = given.get("provider", "libc").lower()
+    if provider not in ("icu", "libc"):
+        raise QueryError(f"unrecognized collation provider: {given['provider']}", "42P17")
+    deterministic = given.get("deterministic", "true").lower()
+    if deterministic not in ("true", "on", "false", "off"):
+        raise QueryError("deterministic requires a Boolean value", "42601")
+    is_loose = deterministic in ("false", "off")
+    if provider == "icu":
+        if "locale" not in given:
+            raise QueryError('parameter "locale" must be specified', "42P17")
+        return Collation(0, "", 0, "i", given["locale"], deterministic=not is_loose, library=given.get("version"))
+    if is_loose:
+        raise QueryError("nondeterministic collations not supported with this provider", "0A000")
+    locales = [given.get(name) or given.get("locale") for name in ("lc_collate", "lc_ctype")]
+    for name, locale in zip(("lc_collate", "lc_ctype"), locales, strict=True):
+        if locale is None:
+            raise QueryError(f'parameter "{name}" must be specified', "42P17")
+        if locale not in _BYTE_ORDERS and locale not in libc_collations():
+            raise unsupported(
+                f'locale "{locale}" of the C library', hint="Use provider = icu, which has the order of every language."
+            )
+    return Collation(0, "", 0, "c", locales[0], locales[1], encoding=UTF8)
+
+
+async def refresh_version(ddl: Ddl, node: Node) -> str:
+    """ALTER COLLATION ... REFRESH VERSION."""
+    found = await altered_object(ddl, strings(node["collname"]), Collation)
+    now = rules_version(found.locale) if found.provider == "i" and found.locale is not None else None
+    if now == found.library:
+        ddl.notice("version has not changed")
+    else:
+        ddl.notice(f"changing version from {found.library or 'NULL'} to {now}")
+        await ddl.put(replace(found, library=now, version=found.version + 1))
+    return "ALTER COLLATION"

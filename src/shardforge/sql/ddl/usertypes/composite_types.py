@@ -1,0 +1,132 @@
+"""CREATE TYPE ... AS (...), and ALTER TYPE of its attributes.
+
+Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineCompositeType),
+tablecmds.c (find_composite_type_dependencies).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, missing, range_var
+from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.tables.typed_tables import tables_to_alter
+from shardforge.sql.ddl.types import type_name
+from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
+from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, type_oid
+from shardforge.sql.types.registry import type_by_oid
+from shardforge.storedtypes import COMPOSITE_OIDS
+
+
+def _names(place: Node) -> list[str]:
+    return [place["schemaname"], place["relname"]] if "schemaname" in place else [place["relname"]]
+
+
+async def create_composite(ddl: Ddl, node: Node) -> str:
+    """CREATE TYPE ... AS (...)."""
+    schema, name = await creation_place(ddl, _names(node["typevar"]))
+    name = checked_name(name)
+    columns: tuple[Column, ...] = ()
+    for item in node.get("coldeflist", []):
+        wanted = item["ColumnDef"]
+        if any(column.name == wanted["colname"] for column in columns):
+            raise QueryError(f'column "{wanted["colname"]}" specified more than once', "42701")
+        columns += (_attribute(ddl, wanted, len(columns) + 1),)
+    oid = COMPOSITE_OIDS.start + 2 * await ddl.new_oid()
+    await ddl.put(CompositeType(oid, name, schema.id, columns, ddl.owner))
+    return "CREATE TYPE"
+
+
+def _attribute(ddl: Ddl, wanted: Node, number: int) -> Column:
+    written = type_name(ddl, wanted["typeName"])
+    if type_by_oid(written.oid).kind == "p":
+        shown = type_by_oid(written.oid).display
+        raise QueryError(f'column "{wanted["colname"]}" has pseudo-type {shown}', "42P16")
+    collation = (
+        check_byte_order(ddl, wanted["collClause"], written.oid, "a composite type") if "collClause" in wanted else ""
+    )
+    name = checked_name(wanted["colname"])
+    return Column(number, name, written.oid, written.typmod, collation=collation, domain=written.domain)
+
+
+async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node], Awaitable[str]]) -> str:
+    """ALTER TYPE ... ADD, DROP and ALTER ATTRIBUTE. `alter_table` makes the same changes to a typed table."""
+    found = await _altered(ddl, node["relation"])
+    columns = found.columns
+    for item in node["cmds"]:
+        command = item["AlterTableCmd"]
+        kind = command["subtype"]
+        if kind == "AT_AddColumn":
+            wanted = command["def"]["ColumnDef"]
+            _ensure_new(found, columns, wanted["colname"])
+            columns += (_attribute(ddl, wanted, max((c.id for c in (*found.columns, *columns)), default=0) + 1),)
+            continue
+        if kind not in ("AT_DropColumn", "AT_AlterColumnType"):
+            raise unsupported("this form of ALTER TYPE")
+        name = command["name"]
+        if kind == "AT_DropColumn" and command.get("missing_ok") and all(name != column.name for column in columns):
+            ddl.notice(f'column "{name}" of relation "{found.name}" does not exist, skipping')
+            continue
+        old = _column(found, columns, name)
+        if kind == "AT_AlterColumnType":
+            refuse_stored(ddl, found)
+        wanted = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
+        new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
+        place = columns.index(old)
+        columns = (*columns[:place], *new, *columns[place + 1 :])
+    check_not_member(ddl, found, columns)
+    cascade = all(item["AlterTableCmd"].get("behavior") == "DROP_CASCADE" for item in node["cmds"])
+    tables = tables_to_alter(ddl, found, cascade=cascade)
+    await _change_attributes(ddl, found, columns)
+    with ddl.permitted():
+        for table in tables:
+            await alter_table(ddl, {**node, "objtype": "OBJECT_TABLE", "relation": range_var(ddl.catalog, table)})
+    return "ALTER TYPE"
+
+
+async def _change_attributes(ddl: Ddl, found: CompositeType, columns: tuple[Column, ...]) -> None:
+    async with values_follow(ddl, found, columns):
+        await ddl.put(replace(found, columns=columns, version=found.version + 1))
+
+
+async def rename_attribute(
+    ddl: Ddl, node: Node, name: str, rename_column: Callable[[Ddl, Table, Node, str], Awaitable[None]]
+) -> None:
+    """ALTER TYPE ... RENAME ATTRIBUTE. `rename_column` makes the same change to a typed table."""
+    found = await _altered(ddl, node["relation"])
+    old = _column(found, found.columns, node["subname"])
+    _ensure_new(found, found.columns, name)
+    columns = tuple(replace(column, name=name) if column is old else column for column in found.columns)
+    tables = tables_to_alter(ddl, found, cascade=node.get("behavior") == "DROP_CASCADE")
+    await _change_attributes(ddl, found, columns)
+    with ddl.permitted():
+        for table in tables:
+            renamed = {**node, "renameType": "OBJECT_COLUMN", "relation": range_var(ddl.catalog, table)}
+            await rename_column(ddl, table, renamed, name)
+
+
+def _column(found: CompositeType, columns: Sequence[Column], name: str) -> Column:
+    for column in columns:
+        if column.name == name:
+            return column
+    raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
+
+
+def _ensure_new(found: CompositeType, columns: Sequence[Column], name: str) -> None:
+    if any(column.name == name for column in columns):
+        raise QueryError(f'column "{name}" of relation "{found.name}" already exists', "42701")
+
+
+async def _altered(ddl: Ddl, place: Node) -> CompositeType:
+    """The type, locked. Raises: 42P01, 42809."""
+    if not type_oid(ddl, _names(place)):
+        raise missing(ddl, place)
+    found = await altered_type(ddl, _names(place), None)
+    if not isinstance(found, CompositeType):
+        raise QueryError(f'"{found.name}" is not a composite type', "42809")
+    return found

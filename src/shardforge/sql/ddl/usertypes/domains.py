@@ -1,0 +1,242 @@
+"""CREATE DOMAIN and ALTER DOMAIN.
+
+A column's descriptor has the type below its domain, so rows, keys and plans know nothing of domains; only what is
+stored, or cast, is checked against the rules. A change that adds a rule therefore also changes the tables with such
+columns, and waits for their writers as ALTER TABLE does.
+Source: PostgreSQL 15, src/backend/commands/typecmds.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_table
+from shardforge.sql.bind.walk import rewrite
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
+from shardforge.sql.catalog.typenames import chain_of
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import evaluator, scan_rows
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
+from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.types import type_name
+from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, creation_place
+from shardforge.sql.stored.chosen_names import object_names
+from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.types.registry import supported, type_by_oid
+from shardforge.storedtypes import is_composite
+
+_IMPOSSIBLE = {
+    "CONSTR_UNIQUE": "unique constraints not possible for domains",
+    "CONSTR_PRIMARY": "primary key constraints not possible for domains",
+    "CONSTR_EXCLUSION": "exclusion constraints not possible for domains",
+    "CONSTR_FOREIGN": "foreign key constraints not possible for domains",
+    "CONSTR_GENERATED": "specifying GENERATED not supported for domains",
+    "CONSTR_IDENTITY": "specifying GENERATED not supported for domains",
+}
+
+
+async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
+    """CREATE DOMAIN; `extension`: the one that it belongs to."""
+    schema, name = await creation_place(ddl, strings(node["domainname"]))
+    written = type_name(ddl, node["typeName"])
+    below = type_by_oid(written.oid)
+    if below.kind not in "bderm" and not is_composite(written.oid):
+        if below.kind == "c":
+            raise unsupported("a domain over the row type of a table", position=position_of(node["typeName"]))
+        raise QueryError(f'"{below.display}" is not a valid base type for a domain', "42804")
+    if written.domain % 2:
+        raise unsupported("a domain over an array of a domain")
+    if not supported(written.oid):
+        raise unsupported(f"type {below.display}", position=position_of(node["typeName"]))
+    collation = check_byte_order(ddl, node["collClause"], written.oid, "a domain") if "collClause" in node else ""
+    oid = DOMAIN_OIDS.start + 2 * await ddl.new_oid()
+    domain = Domain(
+        oid,
+        checked_name(name),
+        schema.id,
+        written.oid,
+        written.typmod,
+        parent=written.domain,
+        owner=ddl.owner,
+        collation=collation,
+        extension=extension,
+    )
+    parent = ddl.catalog.domain_by_id(written.domain) if written.domain else None
+    if parent is not None:
+        domain = replace(domain, default=parent.default, collation=collation or parent.collation)
+    nullable: bool | None = None
+    defaults = 0
+    for item in node.get("constraints", []):
+        constraint = item["Constraint"]
+        kind = constraint["contype"]
+        if kind in ("CONSTR_NULL", "CONSTR_NOTNULL"):
+            if nullable not in (None, kind == "CONSTR_NULL"):
+                raise QueryError("conflicting NULL/NOT NULL constraints", "42601")
+            nullable = kind == "CONSTR_NULL"
+            domain = replace(domain, not_null=not nullable)
+        elif kind == "CONSTR_DEFAULT":
+            defaults += 1
+            if defaults > 1:
+                raise QueryError("multiple default expressions", "42601")
+            domain = replace(domain, default=_default(ddl, domain, constraint["raw_expr"]))
+        elif kind == "CONSTR_CHECK":
+            domain = await _with_check(ddl, domain, constraint)
+        else:
+            raise _impossible(kind)
+    await ddl.put(domain)
+    return "CREATE DOMAIN"
+
+
+def _impossible(kind: str) -> QueryError:
+    text = _IMPOSSIBLE.get(kind, "specifying constraint deferrability not supported for domains")
+    return QueryError(text, "42601" if kind in _IMPOSSIBLE and "GENERATED" not in text else "0A000")
+
+
+def _default(ddl: Ddl, domain: Domain, node: Node) -> str | None:
+    column = Column(VALUE, domain.name, domain.type_oid, domain.typmod, domain=domain.parent)
+    return expressions.default(ddl, value_table(domain.type_oid, domain.typmod), column, node)
+
+
+async def _with_check(ddl: Ddl, domain: Domain, node: Node) -> Domain:
+    """The domain with one more rule. Raises: 42710, 42804, and what binding raises."""
+    names = {check.name for check in domain.checks}
+    name = node.get("conname")
+    if name is None:
+        name = next(n for n in object_names(domain.name, None, "check") if n not in names)
+    elif name in names:
+        raise QueryError(f'constraint "{name}" for domain "{domain.name}" already exists', "42710")
+    bound = expressions.rule(ddl, value_table(domain.type_oid, domain.typmod), node["raw_expr"])
+    text = expression_text(over_value(bound), {})
+    check = Check(await ddl.new_oid(), name, text, not node.get("skip_validation"))
+    return replace(domain, checks=(*domain.checks, check))
+
+
+# ---- ALTER ---------------------------------------------------------------------------------------
+
+
+async def alter_domain(ddl: Ddl, node: Node) -> str:
+    """ALTER DOMAIN: its default, NOT NULL and CHECKs."""
+    domain = await altered_type(ddl, strings(node["typeName"]), Domain)
+    kind = node["subtype"]
+    if kind == "T":
+        default = _default(ddl, domain, node["def"]) if "def" in node else None
+        changed = replace(domain, default=default)
+    elif kind == "N":
+        changed = replace(domain, not_null=False)
+    elif kind == "O":
+        changed = replace(domain, not_null=True)
+        if not domain.not_null:
+            await _verify(ddl, domain, None)
+    elif kind == "C":
+        constraint = node["def"]["Constraint"]
+        if constraint["contype"] != "CONSTR_CHECK":
+            raise _impossible(constraint["contype"])
+        changed = await _with_check(ddl, domain, constraint)
+        await _verify(ddl, domain, changed.checks[-1])
+    elif kind == "X":
+        changed = _without(ddl, domain, node)
+    else:
+        check = _check_named(domain, node["name"])
+        await _verify(ddl, domain, replace(check, validated=True))
+        checks = tuple(replace(c, validated=True) if c is check else c for c in domain.checks)
+        changed = replace(domain, checks=checks)
+    await ddl.put(replace(changed, version=domain.version + 1))
+    return "ALTER DOMAIN"
+
+
+def _check_named(domain: Domain, name: str) -> Check:
+    found = next((check for check in domain.checks if check.name == name), None)
+    if found is None:
+        raise QueryError(f'constraint "{name}" of domain "{domain.name}" does not exist', "42704")
+    return found
+
+
+def _without(ddl: Ddl, domain: Domain, node: Node) -> Domain:
+    try:
+        gone = _check_named(domain, node["name"])
+    except QueryError as error:
+        if not node.get("missing_ok"):
+            raise
+        ddl.notice(f"{error.message}, skipping")
+        return domain
+    comments = {oid: text for oid, text in domain.constraint_comments.items() if oid != gone.oid}
+    return replace(domain, checks=tuple(c for c in domain.checks if c is not gone), constraint_comments=comments)
+
+
+async def rename_domain_constraint(ddl: Ddl, names: list[str], old: str, new: str) -> None:
+    """ALTER DOMAIN ... RENAME CONSTRAINT."""
+    domain = await altered_type(ddl, names, Domain)
+    renamed = _check_named(domain, old)
+    if any(check.name == new for check in domain.checks):
+        raise QueryError(f'constraint "{new}" for domain {domain.name} already exists', "42710")
+    checks = tuple(replace(c, name=new) if c is renamed else c for c in domain.checks)
+    await ddl.put(replace(domain, checks=checks, version=domain.version + 1))
+
+
+async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, text: str | None) -> None:
+    """COMMENT ON CONSTRAINT ... ON DOMAIN."""
+    domain = await altered_type(ddl, names, Domain)
+    oid = _check_named(domain, name).oid
+    comments = {key: value for key, value in domain.constraint_comments.items() if key != oid}
+    if text is not None:
+        comments[oid] = text
+    await ddl.put(replace(domain, constraint_comments=comments, version=domain.version + 1))
+
+
+# ---- rows that are there -------------------------------------------------------------------------
+
+
+def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]]:
+    """The columns that have values of the domain or of one made of it; whether these are elements or fields."""
+    own = {d.id for d in ddl.catalog.domains() if any(part.id == domain.id for part in chain_of(d, ddl.catalog))}
+    above = composites_over(ddl, own)
+    for table in sorted(ddl.catalog.tables(), key=lambda t: t.id):
+        for column in table.columns:
+            if not column.dropped and (column.domain & ~1 in own or column.type_oid & ~1 in above):
+                yield table, column, column.domain not in own
+
+
+async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
+    """Let a new rule hold for every row from now on; None: NOT NULL. Raises: 23514, 23502, 0A000 inside values."""
+    for found, column, inside in list(_columns_of(ddl, domain)):
+        if inside and (check is None or check.validated):
+            text = f'cannot alter type "{domain.name}" because column "{found.name}.{column.name}" uses it'
+            raise QueryError(text, "0A000")
+        table = await ddl.lock_exclusively(found)
+        if check is None:
+            await _verify_rows(ddl, table, column, tree.NullTest(_value(column), negated=True), "null values", "23502")
+        elif check.validated:
+            bound = expressions.bind(ddl, value_table(domain.type_oid, domain.typmod), check.expression)
+            value = _value(column)
+            holds = rewrite(bound, partial(_instead, value))
+            await _verify_rows(ddl, table, column, holds, "values that violate the new constraint", "23514")
+        await ddl.put(replace(table, version=table.version + 1))
+
+
+def _instead(value: tree.ColumnRef, part: tree.Expression) -> tree.ColumnRef | None:
+    return value if isinstance(part, tree.ColumnRef) else None
+
+
+def _value(column: Column) -> tree.ColumnRef:
+    return tree.ColumnRef(tree.ColumnId(column.id), column.type_oid, column.typmod)
+
+
+async def _verify_rows(
+    ddl: Ddl, table: Table, column: Column, condition: tree.Expression, what: str, sqlstate: str
+) -> None:
+    holds = evaluator(ddl, table, condition)
+    async for chunk in scan_rows(ddl, table):
+        if any(holds(row) is False for _, row in chunk):
+            raise QueryError(
+                f'column "{column.name}" of table "{table.name}" contains {what}',
+                sqlstate,
+                schema=schema_of(ddl, table).name,
+                table=table.name,
+                column=column.name,
+            )

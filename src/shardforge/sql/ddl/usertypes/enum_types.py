@@ -1,0 +1,124 @@
+"""CREATE TYPE ... AS ENUM and the labels of enums.
+
+A label's value is chosen once and never changes: a new one at the end is one more than the last, one between two others
+lies in the middle of theirs. So keys and rows that hold values stay as they are. Doubles can be halved some fifty times
+at one place; then there is no room (0A000), where PostgreSQL would number its labels anew.
+Source: PostgreSQL 15, src/backend/commands/typecmds.c, src/backend/catalog/pg_enum.c.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.descriptors import Enum, EnumLabel
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, strings
+from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, refuse_viewed, shown_type, type_oid
+from shardforge.sql.types.registry import find_type
+from shardforge.storedtypes import ENUM_OIDS
+
+LABEL_BYTES_MAX = 63
+
+
+async def create_enum(ddl: Ddl, node: Node) -> str:
+    """CREATE TYPE ... AS ENUM."""
+    schema, name = await creation_place(ddl, strings(node["typeName"]))
+    name = checked_name(name)
+    oid = ENUM_OIDS.start + 2 * await ddl.new_oid()
+    labels: list[EnumLabel] = []
+    for text in each(strings(node.get("vals", []))):
+        _check_label(text)
+        labels.append(EnumLabel(await ddl.new_oid(), text, float(len(labels) + 1)))
+    _check_distinct(oid, labels)
+    await ddl.put(Enum(oid, name, schema.id, tuple(labels), ddl.owner))
+    return "CREATE TYPE"
+
+
+def _check_label(text: str) -> None:
+    if len(text.encode()) > LABEL_BYTES_MAX:
+        raise QueryError(
+            f'invalid enum label "{text}"',
+            "42602",
+            detail=f"Labels must be {LABEL_BYTES_MAX} bytes or less.",
+        )
+
+
+def _check_distinct(oid: int, labels: Sequence[EnumLabel]) -> None:
+    for name, count in Counter([label.name for label in labels]).items():
+        if count > 1:
+            raise QueryError(
+                'duplicate key value violates unique constraint "pg_enum_typid_label_index"',
+                "23505",
+                detail=f"Key (enumtypid, enumlabel)=({oid}, {name}) already exists.",
+                schema="pg_catalog",
+                table="pg_enum",
+                constraint="pg_enum_typid_label_index",
+            )
+
+
+# ---- labels --------------------------------------------------------------------------------------
+
+
+async def alter_enum(ddl: Ddl, node: Node) -> str:
+    """ALTER TYPE ... ADD VALUE and RENAME VALUE."""
+    names = strings(node["typeName"])
+    oid = type_oid(ddl, names)
+    found = find_type(oid)
+    if oid and (found is None or found.kind != "e"):
+        raise QueryError(f"{shown_type(ddl, oid)} is not an enum", "42809")
+    enum = await altered_type(ddl, names, Enum)
+    neighbor, after = node.get("newValNeighbor"), bool(node.get("newValIsAfter"))
+    if neighbor is None and not after:
+        labels = _renamed(ddl, enum, node.get("oldVal", ""), node.get("newVal", ""))
+    else:
+        text = node.get("newVal", "")
+        _check_label(text)
+        if any(label.name == text for label in enum.labels):
+            if not node.get("skipIfNewValExists"):
+                raise QueryError(f'enum label "{text}" already exists', "42710")
+            ddl.notice(f'enum label "{text}" already exists, skipping', "42710")
+            return "ALTER TYPE"
+        place, order = place_of(enum, neighbor, after=after)
+        added = EnumLabel(await ddl.new_oid(), text, order)
+        labels = (*enum.labels[:place], added, *enum.labels[place:])
+    await ddl.put(replace(enum, labels=labels, version=enum.version + 1))
+    return "ALTER TYPE"
+
+
+def _position(enum: Enum, text: str) -> int:
+    for position, label in enumerate(enum.labels):
+        if label.name == text:
+            return position
+    raise QueryError(f'"{text}" is not an existing enum label', "22023")
+
+
+def place_of(enum: Enum, neighbor: str | None, *, after: bool) -> tuple[int, float]:
+    """(position among the labels, value) of a new label. Raises: 22023; 0A000 when there is no value between."""
+    orders = [label.order for label in enum.labels]
+    place = len(orders) if neighbor is None else _position(enum, neighbor) + after
+    if not orders:
+        return 0, 1.0
+    if place == len(orders):
+        return place, orders[-1] + 1
+    if place == 0:
+        return 0, orders[0] - 1
+    low, high = orders[place - 1], orders[place]
+    middle = (low + high) / 2
+    if not low < middle < high:
+        raise unsupported(f'another label between "{enum.labels[place - 1].name}" and "{neighbor}"')
+    return place, middle
+
+
+def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:
+    _check_label(new)
+    position = _position(enum, old)
+    if any(label.name == new for label in enum.labels):
+        raise QueryError(f'enum label "{new}" already exists', "42710")
+    refuse_viewed(ddl, enum, old, f'renaming label "{old}"')
+    label = replace(enum.labels[position], name=new)
+    return (*enum.labels[:position], label, *enum.labels[position + 1 :])

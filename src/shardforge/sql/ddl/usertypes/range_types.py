@@ -1,0 +1,112 @@
+"""CREATE TYPE ... AS RANGE.
+
+Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineRange, makeMultirangeTypeName).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import RangeType
+from shardforge.sql.catalog.operator_classes import class_named, default_class
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, split_name, strings
+from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.types import type_name
+from shardforge.sql.ddl.usertypes.common import creation_place
+from shardforge.sql.stored.chosen_names import NAME_MAX
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import format_type
+from shardforge.storedtypes import range_type_oid
+
+_ATTRIBUTES: Final = frozenset(
+    ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
+)
+
+
+async def create_range(ddl: Ddl, node: Node) -> str:
+    """CREATE TYPE ... AS RANGE."""
+    schema, name = await creation_place(ddl, strings(node["typeName"]))
+    name = checked_name(name)
+    given = _given(node)
+    if "subtype" not in given:
+        raise QueryError('type attribute "subtype" is required', "42601")
+    if "canonical" in given:
+        raise unsupported("a range type with a canonical function")
+    written = type_name(ddl, given["subtype"])
+    shown = format_type(written.oid, None)
+    if written.domain:
+        raise unsupported("a range type over a domain")
+    known = default_class("btree", written.oid)
+    if "subtype_opclass" in given:
+        known = class_named("btree", _names(given["subtype_opclass"])[-1], written.oid)
+    if known is None:
+        raise QueryError(
+            f'data type {shown} has no default operator class for access method "btree"',
+            "42704",
+            hint="You must specify an operator class for the range type or define a default operator class for the"
+            " subtype.",
+        )
+    if "collation" in given:
+        check_byte_order(ddl, {"collname": given["collation"]["names"]}, written.oid, "a range type")
+    oid = range_type_oid(written.oid, await ddl.new_oid())
+    if not oid:
+        raise unsupported(f"a range type over type {shown}")
+    difference = _difference(_names(given["subtype_diff"]), written.oid) if "subtype_diff" in given else 0
+    if "multirange_type_name" in given:
+        schema_name, multirange = split_name(ddl, _names(given["multirange_type_name"]))
+        if schema_name not in (None, schema.name):
+            raise unsupported("a multirange type in another schema than its range type")
+    else:
+        multirange = _multirange_name(name)
+    if multirange == name or ddl.catalog.user_type(schema.name, multirange):
+        raise QueryError(
+            f'type "{multirange}" already exists',
+            "42710",
+            hint=""
+            if "multirange_type_name" in given
+            else 'You can manually specify a multirange type name using the "multirange_type_name" attribute.',
+            detail=""
+            if "multirange_type_name" in given
+            else f'Failed while creating a multirange type for type "{name}".',
+        )
+    await ddl.put(RangeType(oid, name, schema.id, written.oid, multirange, known.oid, difference, ddl.owner))
+    return "CREATE TYPE"
+
+
+def _given(node: Node) -> dict[str, Any]:
+    """The attributes, each as a TypeName. Raises: 42601."""
+    found: dict[str, Any] = {}
+    for item in node["params"]:
+        option = item["DefElem"]
+        name = option["defname"]
+        if name not in _ATTRIBUTES:
+            raise QueryError(f'type attribute "{name}" not recognized', "42601")
+        if name in found:
+            raise QueryError("conflicting or redundant options", "42601")
+        found[name] = option["arg"]["TypeName"]
+    return found
+
+
+def _names(node: Node) -> list[str]:
+    return strings(node["names"])
+
+
+def _difference(names: list[str], subtype: int) -> int:
+    """The function that says how far two values are apart. Raises: 42883, 0A000 for one of the database's own."""
+    for row in pgdata.procs_named(names[-1]):
+        if row.proargtypes == (subtype, subtype):
+            if row.prorettype != oids.FLOAT8:
+                raise QueryError(f"range subtype diff function {names[-1]} must return type double precision", "42P17")
+            return row.oid
+    shown = format_type(subtype, None)
+    raise QueryError(f"function {'.'.join(names)}({shown}, {shown}) does not exist", "42883")
+
+
+def _multirange_name(name: str) -> str:
+    before, found, after = name.partition("range")
+    if found:
+        return f"{before}multirange{after}".encode()[:NAME_MAX].decode(errors="ignore")
+    return name.encode()[: NAME_MAX - len("_multirange")].decode(errors="ignore") + "_multirange"

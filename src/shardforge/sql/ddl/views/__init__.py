@@ -1,0 +1,1 @@
+"""DDL of views, materialized views and rules."""

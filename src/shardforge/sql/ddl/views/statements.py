@@ -1,0 +1,160 @@
+"""CREATE VIEW: the query is bound once for its columns, and stored as text with its names resolved.
+
+Tables are given their schemas and `*` is written out, so that neither the search path nor a later column changes what
+the view means. Source: PostgreSQL 15, src/backend/commands/view.c.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.ids import TableId
+from shardforge.sql.bind import tree
+from shardforge.sql.catalog.descriptors import Column, Schema, View
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import checked_name, creation_schema, strings, temporary_schema
+from shardforge.sql.ddl.tables.definition import output_collation
+from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, values_follow
+from shardforge.sql.ddl.views.options import read_view_options, with_options
+from shardforge.sql.ddl.views.query import resolve_query, stored_text
+from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
+from shardforge.sql.types.registry import format_type
+
+_CHECKS: Final = {"LOCAL_CHECK_OPTION": "local", "CASCADED_CHECK_OPTION": "cascaded"}
+
+
+async def create_view(ddl: Ddl, node: Node) -> str:
+    """CREATE [OR REPLACE] [TEMP] VIEW."""
+    relation = node["view"]
+    name = checked_name(relation["relname"])
+    schema = await creation_schema(ddl, relation)
+    query, used, bound = resolve_query(ddl, node["query"])
+    if relation.get("relpersistence") == "u":
+        raise QueryError("views cannot be unlogged because they do not have storage", "42601")
+    if not schema.temporary_session and uses_temporary(ddl, used):
+        if "schemaname" in relation:
+            raise QueryError("cannot create temporary relation in non-temporary schema", "42P16")
+        ddl.notice(f'view "{name}" will be a temporary view')
+        schema = await temporary_schema(ddl)
+    columns = _columns(bound, strings(node.get("aliases", [])))
+    text = stored_text(query, [column.name for column in columns])
+    row_type = await ddl.new_row_type()
+    view = View(
+        id=TableId(await ddl.new_oid()),
+        name=name,
+        schema_id=schema.id,
+        query=text,
+        columns=columns,
+        owner=ddl.owner,
+        depends_on=tuple(TableId(oid) for oid in sorted(used)),
+        search_path=ddl.search_path,
+        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
+        type_oid=row_type,
+        array_type_oid=row_type + 1,
+        temporary_session=schema.temporary_session,
+        depends_on_types=types_used(bound, text),
+        depends_on_routines=routines_used(bound),
+    )
+    options = read_view_options(node.get("options", []))
+    clause = _CHECKS.get(node.get("withCheckOption", ""))
+    if clause is not None:
+        options["check_option"] = clause
+    await _put(ddl, schema, with_options(view, options), replace_ok=bool(node.get("replace")))
+    return "CREATE VIEW"
+
+
+def uses_temporary(ddl: Ddl, used: set[int]) -> bool:
+    """Whether one of the relations is temporary."""
+    return any(getattr(ddl.catalog.relation_by_id(oid), "temporary_session", 0) for oid in used)
+
+
+def _columns(bound: tree.Query, aliases: list[str]) -> tuple[Column, ...]:
+    outputs = bound.outputs
+    if len(aliases) > len(outputs):
+        raise QueryError("CREATE VIEW specifies more column names than columns", "42601")
+    columns: list[Column] = []
+    for position, output in enumerate(outputs):
+        name = aliases[position] if position < len(aliases) else output.name
+        if any(column.name == name for column in columns):
+            raise QueryError(f'column "{name}" specified more than once', "42701")
+        type_oid = 25 if output.type == 705 else output.type
+        if type_oid == 2249:
+            raise QueryError(f'column "{name}" has pseudo-type record', "42P16")
+        columns.append(Column(position + 1, name, type_oid, output.typmod, collation=output_collation(output)))
+    return tuple(columns)
+
+
+async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> None:
+    old = ddl.catalog.relation_in(schema, view.name)
+    if old is None:
+        ddl.ensure_no_type(schema, view.name)
+        await ddl.put(view)
+        return
+    if not replace_ok:
+        raise QueryError(f'relation "{view.name}" already exists', "42P07")
+    if not isinstance(old, View):
+        raise QueryError(f'"{view.name}" is not a view', "42809")
+    old = await ddl.lock_exclusively(old)
+    _check_replacement(old, view)
+    if old.id in _all_used(ddl, view):
+        raise QueryError(f'infinite recursion detected in rules for relation "{view.name}"', "42P17")
+    check_not_member(ddl, old, view.columns)
+    view = replace(
+        view,
+        id=old.id,
+        type_oid=old.type_oid,
+        array_type_oid=old.array_type_oid,
+        owner=old.owner,
+        comment=old.comment,
+        column_comments=old.column_comments,
+        acl=old.acl,
+        column_acls=old.column_acls,
+        columns=_with_defaults(view.columns, old.columns),
+        triggers=old.triggers,
+        rules=old.rules,
+        version=old.version + 1,
+    )
+    async with values_follow(ddl, old, view.columns) if len(view.columns) > len(old.columns) else nullcontext():
+        await ddl.put(view)
+
+
+def _with_defaults(columns: tuple[Column, ...], old: tuple[Column, ...]) -> tuple[Column, ...]:
+    """The columns with the defaults that a view keeps when its query is replaced."""
+    known = {column.id: column.default for column in old}
+    return tuple(replace(column, default=known.get(column.id)) for column in columns)
+
+
+def _all_used(ddl: Ddl, view: View) -> set[int]:
+    seen: set[int] = set()
+    waiting = list(view.depends_on)
+    while waiting:
+        oid = waiting.pop()
+        if oid not in seen:
+            seen.add(oid)
+            found: Any = ddl.catalog.relation_by_id(oid)
+            if isinstance(found, View):
+                waiting.extend(found.depends_on)
+    return seen
+
+
+def _check_replacement(old: View, new: View) -> None:
+    """A replaced view keeps its columns; new ones may follow. Raises: 42P16."""
+    if len(new.columns) < len(old.columns):
+        raise QueryError("cannot drop columns from view", "42P16")
+    for before, after in zip(old.columns, new.columns, strict=False):
+        if before.name != after.name:
+            raise QueryError(
+                f'cannot change name of view column "{before.name}" to "{after.name}"',
+                "42P16",
+                hint="Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.",
+            )
+        if (before.type_oid, before.typmod) != (after.type_oid, after.typmod):
+            was, now = (format_type(c.type_oid, c.typmod) for c in (before, after))
+            raise QueryError(
+                f'cannot change data type of view column "{before.name}" from {was} to {now}',
+                "42P16",
+            )
