@@ -17,8 +17,8 @@ from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.execute.constraints.deferral import Deferral
 from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import parse
-from shardforge.sql.session.catalog_functions import CatalogFunctions
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.virtual import virtual_tables
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.store import open_store

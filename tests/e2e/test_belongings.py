@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
-from shardforge.sql.session.belongings import COUNT_MAX
+from shardforge.sql.session.restorable import COUNT_MAX
 from shardforge.testing import Cluster, cluster
 from tests.e2e.waiting import until
 

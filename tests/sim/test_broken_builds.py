@@ -20,8 +20,8 @@ from shardforge.sim.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.session import commit_key
-from shardforge.sql.session.past import Past
+from shardforge.sql.session.transaction import commit_key
+from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.storage import mvcc
 from shardforge.txn import closed, reads
 from shardforge.txn.commit import CommitProcess

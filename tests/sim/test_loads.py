@@ -10,7 +10,7 @@ import pytest
 from shardforge.shard.pending import PendingCommit
 from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
-from shardforge.sql.session import copy_bulk
+from shardforge.sql.session.copy import bulk
 from shardforge.txn.transaction import Transaction
 from tests.written_files import written_files
 
@@ -20,8 +20,8 @@ MINUTES = 0.2
 @pytest.fixture(autouse=True)
 def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """All but the first rows of a COPY go as files, in small runs; how many files each one was."""
-    monkeypatch.setattr(copy_bulk, "HELD_BYTES", 50)
-    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 100)
     monkeypatch.setattr(encoding, "RUN_BYTES", 1500)
     return written_files(monkeypatch, encoding.Encode)
 

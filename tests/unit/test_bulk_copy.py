@@ -15,7 +15,7 @@ from shardforge.server.peer.network import PeerNetwork
 from shardforge.sql.bulk import jobs, lines
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.writer import BulkWriter
-from shardforge.sql.session import copy_bulk
+from shardforge.sql.session.copy import bulk
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 
@@ -23,8 +23,8 @@ from tests.inprocess import failure, run, running_node, session_of
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Files for few rows, in runs of a few hundred; what workers were asked to do."""
-    monkeypatch.setattr(copy_bulk, "HELD_BYTES", 1000)
-    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 2000)
+    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(jobs, "RUN_BYTES", 20_000)
     monkeypatch.setattr(jobs, "BLOCK_ROWS", 200)
     monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
@@ -278,7 +278,7 @@ async def test_an_empty_table_that_others_know_is_loaded_by_files_outside_of_a_b
 async def test_rows_go_in_beside_those_who_use_the_table(
     small: list[str], monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    monkeypatch.setattr(copy_bulk, "LOCK_MS", 10)
+    monkeypatch.setattr(bulk, "LOCK_MS", 10)
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (node, session):
         await committed(session)
         other = session_of(node)
@@ -388,7 +388,7 @@ async def result_of(session: Session, command: str, data: str, *, filled: bool) 
 async def test_any_stream_gives_the_rows_or_the_error_that_it_gives_row_by_row(
     seeds: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 100)
     async with made("a text, b text") as (_, session):
         await run(session, "COMMIT")
         for seed in seeds:
@@ -397,7 +397,7 @@ async def test_any_stream_gives_the_rows_or_the_error_that_it_gives_row_by_row(
             command = f"COPY t FROM STDIN (FORMAT {form}, HEADER {pick.random() < 0.5})"
             data, filled, results = odd_stream(pick, delimiter), pick.random() < 0.5, []
             for held in (50, 1 << 20):
-                monkeypatch.setattr(copy_bulk, "HELD_BYTES", held)
+                monkeypatch.setattr(bulk, "HELD_BYTES", held)
                 results.append(await result_of(session, command, data, filled=filled))
             assert results[0] == results[1], (seed, command, data)
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import TransactionError
-from shardforge.sql.session import undecided
+from shardforge.sql.session.transaction import commit as undecided
 from tests.inprocess import run, running_node, session_of
 from tests.peers import until
 

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.sql.session.copy_binary import HEADER, TRAILER, BinaryReader, tuple_writer
+from shardforge.sql.session.copy.binary import HEADER, TRAILER, BinaryReader, tuple_writer
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, run_text, running_node, session_of
 

@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bulk import encoding
-from shardforge.sql.session import copy_bulk, copy_in
+from shardforge.sql.session.copy import bulk, from_stdin
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 from tests.unit.test_bulk_copy import copied
@@ -43,8 +43,8 @@ BY_INDEX = (
 @pytest.fixture
 def encoded(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Lines go to a worker in small blocks; how many rows it has made of each."""
-    monkeypatch.setattr(copy_bulk, "HELD_BYTES", 1000)
-    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 2000)
+    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(encoding, "PORTION_ROWS", 20)
     made: list[int] = []
     encode = encoding.Encode.encode
@@ -105,8 +105,8 @@ async def test_a_worker_and_lines_one_by_one_come_to_the_same(
     by_worker = await outcome_anew(COMMAND, data)
     assert sum(encoded) > 300
     encoded.clear()
-    monkeypatch.setattr(copy_bulk, "HELD_BYTES", 1 << 30)
-    monkeypatch.setattr(copy_in, "BATCH_ROWS", 20)
+    monkeypatch.setattr(bulk, "HELD_BYTES", 1 << 30)
+    monkeypatch.setattr(from_stdin, "BATCH_ROWS", 20)
     by_lines = await outcome_anew(COMMAND, data)
     assert not encoded
     if line == "\\.":

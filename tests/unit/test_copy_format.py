@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.sql.session.copy_fields import field_reader
-from shardforge.sql.session.copy_format import CopyFormat, LargeFieldError, header_writer, large_line, line_writer
-from shardforge.sql.session.copy_lines import LineReader
+from shardforge.sql.session.copy.fields import field_reader
+from shardforge.sql.session.copy.format import CopyFormat, LargeFieldError, header_writer, large_line, line_writer
+from shardforge.sql.session.copy.lines import LineReader
 from shardforge.sql.types.encodings import encode
 
 TEXT = CopyFormat()

@@ -15,7 +15,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node.node import Node
 from shardforge.sql.bulk import encoding
-from shardforge.sql.session import copy_bulk
+from shardforge.sql.session.copy import bulk
 from shardforge.sql.session.session import Session
 from shardforge.txn import commit
 from shardforge.txn.bulk import loaded
@@ -45,8 +45,8 @@ EVERYTHING = (
 @pytest.fixture(autouse=True)
 def files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Lines go to a worker in small blocks, and runs are small; how many files each COPY was."""
-    monkeypatch.setattr(copy_bulk, "HELD_BYTES", 1000)
-    monkeypatch.setattr(copy_bulk, "BLOCK_BYTES", 2000)
+    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(encoding, "PORTION_ROWS", 20)
     monkeypatch.setattr(encoding, "RUN_BYTES", 10_000)
     return written_files(monkeypatch, encoding.Encode)
@@ -101,7 +101,7 @@ def test_rows_that_come_as_files_are_those_that_go_one_by_one(
     found = asyncio.run(outcome(data))
     assert bool(files) == (found[0] in ("COPY 600", "COPY 601"))
     files.clear()
-    monkeypatch.setattr(copy_bulk, "_is_unread", lambda *_: False)
+    monkeypatch.setattr(bulk, "_is_unread", lambda *_: False)
     assert found == asyncio.run(outcome(data))
     assert not files
 

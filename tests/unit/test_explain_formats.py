@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from xml.etree import ElementTree
 
-from shardforge.sql.session.explain_formats import as_json, as_xml, as_yaml
+from shardforge.sql.session.commands.explain_formats import as_json, as_xml, as_yaml
 
 LINES = [
     "Limit  (rows=3)",

@@ -19,7 +19,7 @@ from shardforge.sql.functions.contrib import citext, pg_trgm, pgcrypto, pgp, uui
 from shardforge.sql.functions.datetime import extract
 from shardforge.sql.functions.regex import functions as regexp
 from shardforge.sql.functions.strings import encoding, like, normalization, text, text_format
-from shardforge.sql.session import privilege_functions
+from shardforge.sql.session.info import privilege_functions
 from shardforge.sql.types import oids, positions, record, tid
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.contrib import cube, ltree

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.session.parameters import usable
-from shardforge.sql.session.search_path import names_in
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.parameters import usable
+from shardforge.sql.session.settings.search_path import names_in
+from shardforge.sql.session.settings.values import Settings
 from tests.inprocess import run, running_node, session_of
 
 

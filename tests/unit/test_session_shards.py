@@ -10,7 +10,7 @@ import pytest
 from shardforge.cluster.plan import History
 from shardforge.errors import QueryError
 from shardforge.ids import ShardId
-from shardforge.sql.session.shard_view import printed
+from shardforge.sql.session.commands.shard_view import printed
 from shardforge.txn.shards.shardmap import load_rows, sticky_of
 from shardforge.txn.store import Store
 from tests.inprocess import MEMORY, run, running_node, session_of

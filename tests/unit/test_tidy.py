@@ -82,7 +82,7 @@ DOORS = {
         "sql/columnar/overlays.py",
         "sql/columnar/queries.py",
         "sql/columnar/table_copy.py",
-        "sql/session/copy_columns.py",
+        "sql/session/copy/columns.py",
         "storage/sst/even_tables.py",
         "storage/rows/key_order.py",
         "storage/sst/long_scans.py",
@@ -120,11 +120,11 @@ PURE = (
     "server/pgwire/routines.py",
     "server/peer/codec.py",
     "server/peer/frames.py",
-    "sql/session/copy_format.py",
-    "sql/session/copy_binary.py",
-    "sql/session/copy_fields.py",
-    "sql/session/copy_lines.py",
-    "sql/session/copy_options.py",
+    "sql/session/copy/format.py",
+    "sql/session/copy/binary.py",
+    "sql/session/copy/fields.py",
+    "sql/session/copy/lines.py",
+    "sql/session/copy/options.py",
 )
 WAITING = {"asyncio", "time", "threading", "socket", "os", "logging"}
 

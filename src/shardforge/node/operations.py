@@ -27,7 +27,8 @@ from shardforge.scheduler.yielding import in_turns
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
-from shardforge.sql.session import lock_view, shard_view
+from shardforge.sql.session.commands import shard_view
+from shardforge.sql.session.info import lock_view
 from shardforge.storage.layout import NodeIdentity
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.roles import session_defaults
-from shardforge.sql.session.parameters import normalized
-from shardforge.sql.session.settings import LEVEL
+from shardforge.sql.session.settings.parameters import normalized
+from shardforge.sql.session.settings.values import LEVEL
 
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions

@@ -9,7 +9,7 @@ from typing import Any
 from shardforge.errors import NetworkError, QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.registry import (
     input_function,

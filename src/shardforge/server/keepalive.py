@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import socket
 
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.values import Settings
 
 _OPTIONS = {
     "tcp_keepalives_idle": "TCP_KEEPIDLE",

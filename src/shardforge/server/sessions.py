@@ -24,12 +24,12 @@ from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.remote.replicas import Outcomes, Replicas
 from shardforge.sql.remote.session import RemoteSession
-from shardforge.sql.session.belongings import belongings_of
-from shardforge.sql.session.identity import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.parameters import normalized, usable
+from shardforge.sql.session.restorable import belongings_of
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.parameters import normalized, usable
+from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE
+from shardforge.sql.session.settings.values import Settings
 from shardforge.telemetry import Telemetry
 from shardforge.txn.writes import WriteMemory
 

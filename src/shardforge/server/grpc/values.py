@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import breathe
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.v1 import database_pb2 as pb

@@ -34,7 +34,7 @@ from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.transaction import LeaderNeededError
 from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.lease import LeaseLostError

@@ -22,12 +22,12 @@ from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.session.commands.dispatch import check_failed_block, result_columns, returns_others
 from shardforge.sql.session.cursors import Cursor, RowSource, later
 from shardforge.sql.session.outcome import Outcome, Row
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.statements import check_parameter_count
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.statements import check_parameter_count
-from shardforge.sql.session.utility import check_failed_block, result_columns, returns_others
 
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000

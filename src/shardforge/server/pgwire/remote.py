@@ -41,7 +41,7 @@ from shardforge.server.pgwire.succession import Estate
 from shardforge.sql.remote.messages import News, Permit
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError, LeaderNeededError, ended, lost_transaction
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.read_index import ReadIndex
 

@@ -11,7 +11,7 @@ from typing import Final
 from shardforge.server.pgwire.asides import NAMES
 from shardforge.server.pgwire.conversation import CLOSE, PARSE
 from shardforge.server.pgwire.upstream import Upstream
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
 
 _DEALLOCATES: Final = re.compile(rb"\bdeallocate\b", re.IGNORECASE)
 _SEARCHED_BYTES_MAX: Final = 1 << 16

@@ -15,7 +15,7 @@ from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.succession import Estate
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import ended, lost_transaction
-from shardforge.sql.session.belongings import Claim
+from shardforge.sql.session.restorable import Claim
 
 PAUSE_SECONDS: Final = 0.02
 """Before a second replay, and twice as long before each further one: a leader takes clients until it knows its loss."""

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from shardforge.server import keepalive
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.output import Output
-from shardforge.sql.session.parameters import PARAMETERS, REPORTED
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.parameters import PARAMETERS, REPORTED
+from shardforge.sql.session.settings.values import Settings
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from shardforge.server.formats import REMEMBERED_MAX, Encoder, encoder, expand
 from shardforge.server.pgwire import backend
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types.encodings import text_sender
 from shardforge.sql.types.registry import type_by_oid
 

@@ -24,7 +24,7 @@ from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.functions.draws import Draw
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError
-from shardforge.sql.session.belongings import Claim, belongings_of
+from shardforge.sql.session.restorable import Claim, belongings_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 

@@ -8,6 +8,6 @@
     encoding  or only making rows, which a session writes
     workers   processes that do it, and the same in place
 
-Whoever has such work (`session.copy_bulk`, `ddl.backfill.by_workers`) gives it to a worker, and sends the files that
+Whoever has such work (`session.copy.bulk`, `ddl.backfill.by_workers`) gives it to a worker, and sends the files that
 come back through the logs of the shards (`txn.bulk.ingest`). The event loop does no work a row.
 """

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from shardforge.scheduler.sliced import PIECE
-from shardforge.sql.session.belongings import Belongings, Claim
+from shardforge.sql.session.restorable import Belongings, Claim
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 Encoded: TypeAlias = bytes | memoryview

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.context import Run
 from shardforge.sql.remote.scope import known_here
 from shardforge.sql.remote.transaction import LeaderNeededError
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.writes import WriteBuffer

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.functions.registry import needs_leader
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import FUNCTION_ROWS
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
 
 ROWS_MAX: Final = 500
 """A scan that may read more rows runs where they are."""

@@ -47,7 +47,7 @@ from shardforge.sql.remote.messages import (
     Step,
     encode,
 )
-from shardforge.sql.session.belongings import NOTHING, Belongings, belongings_of, restore
+from shardforge.sql.session.restorable import NOTHING, Belongings, belongings_of, restore
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import WaitPolicy
 from shardforge.txn.writes import WriteBuffer

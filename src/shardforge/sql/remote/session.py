@@ -30,14 +30,14 @@ from shardforge.sql.remote.transaction import (
     RemoteCoordinator,
     RemoteTransaction,
 )
-from shardforge.sql.session import read_only
-from shardforge.sql.session.belongings import NOTHING, Belongings, Claim
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome, selected
-from shardforge.sql.session.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.restorable import NOTHING, Belongings, Claim
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.settings import Settings
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.transaction import read_only
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.read_index import ReadIndex
 from shardforge.txn.writes import WriteMemory

@@ -18,7 +18,7 @@ from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.session.outcome import Outcome
 
 if TYPE_CHECKING:
-    from shardforge.sql.session.prepared import Prepared
+    from shardforge.sql.session.plan_cache.prepared import Prepared
     from shardforge.sql.session.session import Session
 
 PAYLOAD_BYTES_MAX: Final = 7999

@@ -10,7 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.constraints.basic import shown_key
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
-from shardforge.sql.session.lock_view import table_finder
+from shardforge.sql.session.info.lock_view import table_finder
 from shardforge.storage.past_damage import Gap, Row
 from shardforge.txn.transaction import Transaction
 

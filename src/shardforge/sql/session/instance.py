@@ -17,18 +17,18 @@ from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
+from shardforge.sql.session.catalog_copies import Copies
 from shardforge.sql.session.channels import Channels
 from shardforge.sql.session.claims import Claims
-from shardforge.sql.session.copies import Copies
-from shardforge.sql.session.lock_view import blocking_pids
-from shardforge.sql.session.sizes import Sizes
+from shardforge.sql.session.info.lock_view import blocking_pids
+from shardforge.sql.session.info.sizes import Sizes
 from shardforge.telemetry import Telemetry
 from shardforge.txn.locks import LockTable
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
-    from shardforge.sql.session.lifted import Form
-    from shardforge.sql.session.prepared import Prepared
+    from shardforge.sql.session.plan_cache.prepared import Prepared
+    from shardforge.sql.session.plan_cache.templates import Form
     from shardforge.sql.session.session import Session
     from shardforge.txn.following import FollowerStore
     from shardforge.txn.standby import StandbyStore

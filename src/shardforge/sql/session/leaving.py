@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from shardforge.sql.session import temporary
-from shardforge.sql.session.prepared import release_all
+from shardforge.sql.session.plan_cache.prepared import release_all
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session

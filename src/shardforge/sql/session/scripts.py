@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import breathe, bury
 from shardforge.sql.parse import Statement, parse
-from shardforge.sql.session import utility
-from shardforge.sql.session.prepared import Prepared
-from shardforge.sql.session.shared_plans import prepare_shared
+from shardforge.sql.session.commands import dispatch
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -36,7 +36,7 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
         return
     parsed = _Script(parse(text, with_literal_rows=True))
     if parsed:
-        utility.check_failed_block(session, parsed[0].node)
+        dispatch.check_failed_block(session, parsed[0].node)
     for statement in parsed:
         breathe()
         try:

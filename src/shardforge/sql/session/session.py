@@ -30,36 +30,31 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session import (
-    as_of,
-    gaps,
-    lifting,
-    older_snapshot,
-    on_commit,
-    read_only,
-    undecided,
-    utility,
-)
+from shardforge.sql.session import gaps
 from shardforge.sql.session.advisory import SessionLocks
-from shardforge.sql.session.catalog_functions import CatalogFunctions
 from shardforge.sql.session.channels import SessionChannels
 from shardforge.sql.session.client_node import ClientNode
+from shardforge.sql.session.commands import dispatch
+from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.cursors import Cursor, cursor_over, end_cursors, returned
-from shardforge.sql.session.ddl_context import SessionDdl
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.info.introspection import UNIX_EPOCH_TO_2000_US, Introspection
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
-from shardforge.sql.session.introspection import UNIX_EPOCH_TO_2000_US, Introspection
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.leaving import leave
 from shardforge.sql.session.names import Names, names_of
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
-from shardforge.sql.session.past import Past
-from shardforge.sql.session.prepared import Prepared
-from shardforge.sql.session.savepoint import Savepoints
-from shardforge.sql.session.sequence_use import SequenceUse
-from shardforge.sql.session.settings import Settings
-from shardforge.sql.session.shared_plans import prepare_shared
-from shardforge.sql.session.statements import prepare_statement
-from shardforge.sql.session.table_use import locked
+from shardforge.sql.session.plan_cache import parameterize
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
+from shardforge.sql.session.plan_cache.statements import prepare_statement
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.transaction import as_of, older_snapshot, on_commit, read_only
+from shardforge.sql.session.transaction import commit as undecided
+from shardforge.sql.session.transaction.savepoint import Savepoints
+from shardforge.sql.session.transaction.sequence_use import SequenceUse
+from shardforge.sql.session.transaction.stale_reads import Past
+from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 
@@ -244,7 +239,7 @@ class Session:
         plans, where = self.instance.plans, self.where()
         found = plans.get((text, tuple(declared_types), where))
         if found is None and not declared_types:
-            found = lifting.find(plans, text, where, self.settings)
+            found = parameterize.find(plans, text, where, self.settings)
         if found is not None:
             self.instance.telemetry.plan_cache_hits_total += 1
         return found
@@ -264,7 +259,7 @@ class Session:
             catalog or self.catalog,
             self.settings,
             self.search_path,
-            utility.result_columns(statement.node, self, variables),
+            dispatch.result_columns(statement.node, self, variables),
             variables,
         )
 
@@ -464,7 +459,7 @@ class Session:
             return None
         executable = prepared.executable
         if executable is None:
-            return utility.run_now(self, prepared)
+            return dispatch.run_now(self, prepared)
         short = executable.short
         if short is None and executable.one_row is None:
             return None
@@ -512,14 +507,14 @@ class Session:
         `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `run_now` would not.
         """
         if self.status == "E":
-            utility.check_failed_block(self, prepared.node)
+            dispatch.check_failed_block(self, prepared.node)
         outcome = None if declined else self.run_now(prepared, params)
         if outcome is not None:
             return outcome
         executable = prepared.executable
         if executable is None:
             try:
-                return await utility.run(self, prepared, params)
+                return await dispatch.run(self, prepared, params)
             except QueryError as error:
                 if error.position:
                     error.position += prepared.statement.offset
@@ -540,7 +535,7 @@ class Session:
             prepared = await self.made_ready(prepared, transaction)
             executable = prepared.executable
             if executable is None:  # a rule was made meanwhile
-                return await utility.run(self, prepared, params)
+                return await dispatch.run(self, prepared, params)
         if past is not None:
             prepared = await past.begin_statement(transaction, prepared)
             executable = prepared.executable

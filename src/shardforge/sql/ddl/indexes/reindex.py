@@ -143,7 +143,7 @@ def _with_parts(ddl: Ddl, table: Table, index: Index) -> Iterator[IndexId]:
 
 
 async def reindex(ddl: Ddl, node: Node) -> str:
-    """A REINDEX that fits the transaction it stands in; others are `session.concurrently`'s. Raises: 25001."""
+    """A REINDEX that fits the transaction it stands in; others are `session.commands.concurrently`'s. Raises: 25001."""
     found = plan(ddl, node)
     if found.apart:
         raise TransactionError(f"{found.apart} cannot run inside a transaction block", "25001")

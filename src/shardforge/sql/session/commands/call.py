@@ -1,0 +1,46 @@
+"""DO and CALL."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.session.outcome import Outcome
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.plan_cache.prepared import Prepared
+    from shardforge.sql.session.session import Session
+
+Node = dict[str, Any]
+
+
+async def do(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """DO: an anonymous block."""
+    options = {item["DefElem"]["defname"]: item["DefElem"]["arg"]["String"].get("sval", "") for item in node["args"]}
+    language = options.get("language", "plpgsql").lower()
+    if "as" not in options:
+        raise QueryError("no inline code specified", "42601")
+    if language == "sql":
+        raise QueryError('language "sql" does not support inline code execution', "0A000")
+    if language != "plpgsql":
+        raise QueryError(f'language "{language}" does not exist', "42704")
+    await session.routines.do(options["as"])
+    return Outcome("DO")
+
+
+def called_columns(session: Session, node: Node, variables: Variables | None) -> tuple[OutputColumn, ...] | None:
+    """The result columns of a CALL: its OUT parameters."""
+    return session.routines.procedure(node["funccall"], variables=variables).columns
+
+
+async def call(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """CALL."""
+    if session.read_only and session.past is not None:
+        raise unsupported("CALL on a node that reads the past")
+    routines = session.routines
+    procedure = routines.procedure(node["funccall"], prepared.parameter_types, prepared.text, prepared.variables)
+    row = await routines.call_procedure(procedure, params, atomic=session.in_block or routines.running)
+    return Outcome("CALL", procedure.columns, rows=None if procedure.columns is None else [row])

@@ -1,0 +1,142 @@
+"""DDL that needs several transactions, one after the other, so none may be open before.
+
+These are CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY, and REINDEX CONCURRENTLY or of many tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from shardforge.errors import QueryError, TransactionError
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.statements import dropped_indexes
+from shardforge.sql.ddl.indexes import concurrently, reindex
+from shardforge.sql.ddl.indexes.concurrently import IndexId
+from shardforge.sql.ddl.names import find
+from shardforge.sql.ddl.privileges import statement_rights
+from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
+from shardforge.sql.session.commands.ddl_context import begin_ddl
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+T = TypeVar("T")
+
+
+async def run(session: Session, statement: Node, text: str) -> str | None:
+    """Carry out such a statement, and return its tag; None for any other. Raises: 25001 where anything came before."""
+    ((name, node),) = statement.items()
+    if name == "ReindexStmt":
+        return await _reindex(session, node)
+    if name == "IndexStmt" and node.get("concurrent"):
+        return await _create_index(session, node)
+    if name == "DropStmt" and node.get("concurrent"):
+        return await _drop_index(session, node)
+    if name == "AlterTableStmt" and detaches_concurrently(node["cmds"][0]["AlterTableCmd"]):
+        return await _detach(session, statement, text)
+    return None
+
+
+async def _step(session: Session, work: Callable[[Ddl], Awaitable[T]]) -> T:
+    """Do some work in a transaction of its own."""
+    with session.transaction().as_of_now():
+        result = await work(Ddl(begin_ddl(session)))
+    await session.commit()
+    return result
+
+
+async def _build(session: Session, index: IndexId) -> None:
+    await _step(session, lambda ddl: concurrently.start_writing(ddl, index))
+    await _step(session, lambda ddl: concurrently.complete(ddl, index))
+
+
+async def _retire(session: Session, index: IndexId) -> None:
+    gone = False
+    while not gone:
+        gone = await _step(session, lambda ddl: concurrently.retire(ddl, index))
+
+
+async def _create_index(session: Session, node: Node) -> str:
+    _check_alone(session, "CREATE INDEX CONCURRENTLY")
+    _permitted(session, "IndexStmt", node)
+    declared = await _step(session, lambda ddl: concurrently.declare(ddl, node))
+    if declared is not None:
+        await _build(session, declared)
+    return "CREATE INDEX"
+
+
+async def _drop_index(session: Session, node: Node) -> str | None:
+    """DROP INDEX CONCURRENTLY; None for indexes of temporary tables, which no other session uses."""
+    _check_alone(session, "DROP INDEX CONCURRENTLY")
+    if node.get("behavior") == "DROP_CASCADE":
+        raise QueryError("DROP INDEX CONCURRENTLY does not support CASCADE", "0A000")
+    found = dropped_indexes(Ddl(begin_ddl(session)), node)
+    if found and all(index.table.temporary_session for index in found):
+        return None
+    for index in found:
+        if index.table.partitioning is not None:
+            raise QueryError(f'cannot drop partitioned index "{index.name}" concurrently', "0A000")
+    for index in found:
+        await _retire(session, IndexId(index.table.id, index.id))
+    return "DROP INDEX"
+
+
+async def _reindex(session: Session, node: Node) -> str | None:
+    """REINDEX with a transaction for each index; None: it needs none of its own."""
+    alone = _begins(session)
+    plan = reindex.plan(_permitted(session, "ReindexStmt", node), node)
+    if not plan.apart:
+        return None
+    if not alone:
+        raise _not_alone(plan.apart)
+    for index in plan.rebuilds:
+        await _rebuild(session, index, plan)
+    return "REINDEX"
+
+
+async def _rebuild(session: Session, index: IndexId, plan: reindex.Plan) -> None:
+    if not plan.concurrently:
+        await _step(session, lambda ddl: reindex.rebuild(ddl, index, verbose=plan.verbose))
+        return
+    twin = await _step(session, lambda ddl: reindex.declare_twin(ddl, index))
+    if twin is not None:
+        await _build(session, twin)
+        await _step(session, lambda ddl: reindex.exchange(ddl, index, twin, verbose=plan.verbose))
+        await _retire(session, twin)
+
+
+async def _detach(session: Session, statement: Node, text: str) -> str:
+    _check_alone(session, "ALTER TABLE ... DETACH CONCURRENTLY")
+    with session.transaction().as_of_now():
+        tag = await execute_ddl(statement, begin_ddl(session), text)
+    await session.commit()
+    ddl = Ddl(begin_ddl(session))
+    table = find(ddl, statement["AlterTableStmt"]["relation"])
+    if isinstance(table, Table):  # transactions that began meanwhile may still commit rows to the former partition
+        await ddl.outlast(table)
+    return tag
+
+
+def _permitted(session: Session, name: str, node: Node) -> Ddl:
+    """What the statement begins with. Raises: 42501."""
+    ddl = Ddl(begin_ddl(session))
+    if ddl.ctx.access is not None:
+        statement_rights.check(ddl, ddl.ctx.access, name, node)
+    return ddl
+
+
+def _begins(session: Session) -> bool:
+    """Whether nothing came before in the transaction."""
+    return not session.in_block and session.settled
+
+
+def _check_alone(session: Session, statement: str) -> None:
+    if not _begins(session):
+        raise _not_alone(statement)
+
+
+def _not_alone(statement: str) -> TransactionError:
+    return TransactionError(f"{statement} cannot run inside a transaction block", "25001")

@@ -1,0 +1,162 @@
+"""What a DDL statement may do to its session: see `sql.ddl`."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from shardforge.scheduler.yielding import ROWS
+from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.session.settings.restricted import as_owner
+from shardforge.sql.session.settings.values import Settings
+from shardforge.txn.coordinator import Transaction
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+
+ENDING_US: Final = 5_000_000
+"""How long DROP DATABASE waits for sessions that use it, as PostgreSQL does."""
+
+
+class SessionDdl:
+    """The session as DDL sees it: its transaction, its catalog (own changes included), and a way to speak."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+
+    @property
+    def transaction(self) -> Transaction:
+        """The transaction that the change is part of."""
+        return self.session.transaction()
+
+    @property
+    def catalog(self) -> CatalogSnapshot:
+        """The catalog with this transaction's changes."""
+        return self.session.catalog
+
+    @catalog.setter
+    def catalog(self, changed: CatalogSnapshot) -> None:
+        self.session.overlay = changed
+
+    @property
+    def search_path(self) -> tuple[str, ...]:
+        """Where names are looked up."""
+        return self.session.search_path
+
+    @property
+    def store(self) -> CatalogStore:
+        """The node's catalog."""
+        return self.session.instance.catalog
+
+    @property
+    def workers(self) -> Workers | None:
+        """Who does bulk work."""
+        return self.session.instance.workers
+
+    @property
+    def lock_owner(self) -> LockOwner:
+        """Holder of this transaction's table locks."""
+        return self.session.lock_owner
+
+    @property
+    def session_id(self) -> int:
+        """Names the session's temporary schema."""
+        return self.session.process_id
+
+    @property
+    def user(self) -> str:
+        """Who owns what is created."""
+        return self.session.settings.user
+
+    @property
+    def runs_python(self) -> bool:
+        """Whether functions in Python may be made."""
+        return self.session.runs_python
+
+    @property
+    def search_files(self) -> Path | None:
+        """The folder with files for dictionaries; None: the node keeps nothing on a disk."""
+        config = self.session.instance.config
+        return None if config.storage.engine == "memory" else Path(config.cluster.data_directory) / "tsearch_data"
+
+    @property
+    def session_user(self) -> str:
+        """Whom SESSION_USER names."""
+        return self.session.settings.session_user
+
+    @property
+    def access(self) -> Access | None:
+        """What limits that role; None: nothing does."""
+        return self.session.access
+
+    @property
+    def in_block(self) -> bool:
+        """Whether BEGIN has been given."""
+        return self.session.in_block
+
+    @property
+    def in_body(self) -> bool:
+        """Whether the statement is one of a routine's body."""
+        return self.session.routines.running
+
+    @property
+    def execution(self) -> ExecContext:
+        """What expressions over rows are evaluated with."""
+        return self.session.context()
+
+    @property
+    def restricted(self) -> bool:
+        """Whether the statement is run by code inside `as_owner`."""
+        return self.session.settings.restricted
+
+    def as_owner(self, table: Table) -> AbstractContextManager[None]:
+        """A security-restricted operation on a table."""
+        return as_owner(self.session, table)
+
+    async def sessions_left(self, database: str) -> int:
+        """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""
+        instance = self.session.instance
+        end_us = instance.clock.monotonic_ns() // 1000 + ENDING_US
+        while True:
+            left = sum(s is not self.session and s.database == database for s in instance.sessions.values())
+            seconds = (end_us - instance.clock.monotonic_ns() // 1000) / 1e6
+            if not left or seconds <= 0:
+                return left
+            await instance.session_ended(seconds)
+
+    @property
+    def password_encryption(self) -> str:
+        """How new passwords are to be kept."""
+        return self.session.settings.show("password_encryption")
+
+    @property
+    def settings(self) -> Settings:
+        """The session's settings."""
+        return self.session.settings
+
+    @property
+    def checks_bodies(self) -> bool:
+        """check_function_bodies."""
+        return self.session.settings.show("check_function_bodies") == "on"
+
+    def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
+        """Tell the client."""
+        self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
+        if len(self.session.notices) > ROWS:  # thousands at the statement's end would take a long turn
+            self.session.channels.speak()
+
+
+def begin_ddl(session: Session) -> SessionDdl:
+    """What the next DDL statement works with, in the session's transaction."""
+    context = session.context()
+    context.transaction = session.transaction()
+    context.transaction.begin_statement()
+    return session.ddl_context()

@@ -1,0 +1,142 @@
+"""EXPLAIN and EXPLAIN ANALYZE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from shardforge.errors import QueryError, serialization_failure
+from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.session.commands.explain_formats import FORMATS
+from shardforge.sql.session.commands.prepared_sql import executed
+from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.types.oids import TEXT
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.plan_cache.prepared import Prepared
+    from shardforge.sql.session.session import Session
+
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
+Node = dict[str, Any]
+_OPTIONS = {
+    "analyze",
+    "costs",
+    "verbose",
+    "buffers",
+    "timing",
+    "summary",
+    "settings",
+    "wal",
+    "format",
+    "generic_plan",
+}
+
+
+def _options(node: Node) -> dict[str, str]:
+    options: dict[str, str] = {}
+    for item in node.get("options", []):
+        element = item["DefElem"]
+        name = element["defname"]
+        if name not in _OPTIONS:
+            raise QueryError(f'unrecognized EXPLAIN option "{name}"', "42601")
+        argument = element.get("arg", {})
+        value = argument.get("String", argument.get("Boolean", argument.get("Integer", {"sval": "true"})))
+        options[name] = str(value.get("sval", value.get("boolval", value.get("ival", False)))).lower()
+    return options
+
+
+def columns_of(node: Node) -> tuple[OutputColumn, ...]:
+    """The one column of the answer. Raises: 22023, 42601 for options that there are not."""
+    form = _options(node).get("format", "text")
+    if form != "text" and form not in FORMATS:
+        raise QueryError(f'unrecognized value for EXPLAIN option "format": "{form}"', "22023")
+    oid = TEXT if form == "text" else FORMATS[form][0]
+    return (OutputColumn(ColumnId(-1), "QUERY PLAN", oid),)
+
+
+async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
+    columns, options = columns_of(node), _options(node)
+    whole = _prepared(session, prepared, node["query"])
+    inner, values = _planned(session, whole, params)
+    analyzes = options.get("analyze", "false") in ("true", "on", "1")
+    if session.access is not None:
+        session.access.check(inner.needs)
+    if inner.steps is not None:
+        lines = _explain_steps(inner)
+    elif inner.executable is None:
+        lines = ["Utility Statement"]
+    elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
+        begun_ns, lines = session.instance.clock.monotonic_ns(), inner.executable.plan.explain()
+        await session.run(whole, params)
+        lines.append(_time_since(session, begun_ns))
+    elif analyzes:
+        lines = await _analyze(session, inner, values)
+    else:
+        inner.executable.check(values)
+        context = session.context()
+        context.transaction = session.transaction()
+        lines = inner.executable.plan.explain() + inner.executable.explain_columns(context, values)
+    lines = [visible_types(line, session.catalog, session.search_path) for line in lines]
+    form = options.get("format", "text")
+    if form != "text":
+        return Outcome("EXPLAIN", columns, rows=[(FORMATS[form][1](lines),)])
+    return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
+
+
+def _prepared(session: Session, outer: Prepared, node: Node) -> Prepared:
+    """A statement that is a part of another one."""
+    statement = replace(outer.statement, node=node)
+    return session.prepare_parsed(statement, outer.parameter_types, variables=outer.variables)
+
+
+def _planned(session: Session, prepared: Prepared, params: Sequence[Any]) -> tuple[Prepared, Sequence[Any]]:
+    """The statement whose plan is shown, with its values: some statements only run a query."""
+    ((name, node),) = prepared.node.items()
+    if name == "ExecuteStmt":
+        target, values = executed(session, node, prepared.text)
+        return target, values if target.constants is None else target.constants
+    if name in ("DeclareCursorStmt", "CreateTableAsStmt"):
+        return _planned(session, _prepared(session, prepared, node["query"]), params)
+    if "intoClause" in node:
+        query = {key: value for key, value in node.items() if key != "intoClause"}
+        return _prepared(session, prepared, {name: query}), params
+    return prepared, params
+
+
+def _explain_steps(prepared: Prepared) -> list[str]:
+    """The plans of the statements that rules make of one."""
+    lines: list[str] = []
+    for step in prepared.steps or ():
+        found = step.prepared
+        if found.executable is not None:
+            own = found.executable.plan.explain()
+        else:
+            own = _explain_steps(found) if found.steps is not None else ["Utility Statement"]
+        lines += ["", *own]
+    return lines[1:] or ["Query rewrites to nothing"]
+
+
+async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> list[str]:
+    assert inner.executable is not None, "checked by the caller"
+    context, past = session.context(), session.past
+    transaction = context.transaction = session.transaction()
+    if past is None:
+        transaction.begin_statement()
+    else:
+        past.check(inner)
+    inner = await session.made_ready(inner, transaction)
+    if past is not None:
+        inner = await past.begin_statement(transaction, inner)
+    executable = inner.executable
+    if executable is None:  # a rule was made meanwhile
+        raise serialization_failure(cause="change of a definition")
+    begun_ns = session.instance.clock.monotonic_ns()
+    return [*await executable.analyze(context, params), _time_since(session, begun_ns)]
+
+
+def _time_since(session: Session, begun_ns: int) -> str:
+    return f"Execution Time: {(session.instance.clock.monotonic_ns() - begun_ns) / 1e6:.3f} ms"

@@ -1,0 +1,174 @@
+"""PREPARE, EXECUTE and DEALLOCATE; DECLARE, FETCH, MOVE and CLOSE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from shardforge.errors import QueryError, TransactionError
+from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
+from shardforge.sql.execute.context import AS_FETCHED
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.parse import Statement
+from shardforge.sql.routines.fragments import with_places
+from shardforge.sql.session.cursors import Cursor, RowSource, once
+from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
+from shardforge.sql.session.transaction.table_locks import prepare_locked
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+Node = dict[str, Any]
+FETCH_ALL = 2**63 - 1
+
+
+def find(session: Session, name: str) -> Prepared:
+    """The prepared statement of that name; 26000 when there is none."""
+    found = session.prepared.get(name)
+    if found is None:
+        raise QueryError(f'prepared statement "{name}" does not exist', "26000")
+    return found
+
+
+async def prepare(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """PREPARE name (types) AS statement."""
+    name = node["name"]
+    if name in session.prepared:
+        raise QueryError(f'prepared statement "{name}" already exists', "42P05")
+    environment = _environment(session, prepared.text)
+    types = [resolve_type_name(item["TypeName"], environment)[0] for item in node.get("argtypes", [])]
+    define(session, prepared.statement, types)
+    return Outcome("PREPARE")
+
+
+def define(session: Session, statement: Statement, types: Sequence[int]) -> None:
+    """Prepare what a PREPARE names, with parameters of these types."""
+    node = statement.node["PrepareStmt"]
+    inner = replace(statement, node=node["query"])
+    session.prepared[node["name"]] = replace(session.prepare_parsed(inner, types), by_sql=True)
+
+
+def _environment(session: Session, text: str) -> BindEnvironment:
+    return BindEnvironment(
+        catalog=session.catalog,
+        search_path=session.search_path,
+        settings=session.settings,
+        parameter_types=[],
+        text=text,
+    )
+
+
+async def execute(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """EXECUTE name (values)."""
+    return await session.run(*executed(session, node, prepared.text))
+
+
+def executed(session: Session, node: Node, text: str) -> tuple[Prepared, list[Any]]:
+    """The prepared statement that an EXECUTE names, and its values. Raises: 26000, 42601."""
+    known = find(session, node["name"])
+    target = session.refreshed(known)
+    if target is not known and session.overlay is None:  # a transaction's own DDL may be taken back
+        target = session.prepared[node["name"]] = replace(target, by_sql=known.by_sql)
+    arguments = node.get("params", [])
+    if len(arguments) != len(target.parameter_types):
+        raise QueryError(
+            f'wrong number of parameters for prepared statement "{node["name"]}"',
+            "42601",
+            detail=f"Expected {len(target.parameter_types)} parameters but got {len(arguments)}.",
+        )
+    environment = _environment(session, text)
+    context = session.context()
+    values = []
+    for argument, type_oid in zip(arguments, target.parameter_types, strict=True):
+        expression = bind_scalar(argument, environment, target_type=type_oid)
+        values.append(compile_expression(expression, {})((), context))
+    return target, values
+
+
+async def deallocate(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """DEALLOCATE name | ALL."""
+    name = node.get("name")
+    if name is None:
+        deallocate_all(session)
+        return Outcome("DEALLOCATE ALL")
+    if session.client_node is None or not session.client_node.forget(name):
+        find(session, name)
+    session.prepared.pop(name, None)
+    return Outcome("DEALLOCATE")
+
+
+def deallocate_all(session: Session) -> None:
+    """Forget all prepared statements."""
+    release_all(session.prepared)
+    if session.client_node is not None:
+        session.client_node.forget(None)
+
+
+# ---------------------------------------------------------------- cursors
+
+CURSOR_SCROLL, CURSOR_NO_SCROLL, CURSOR_HOLD = 0x2, 0x4, 0x20
+
+
+async def declare(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """DECLARE name CURSOR FOR query."""
+    name, options = node["portalname"], node.get("options", 0)
+    hold = bool(options & CURSOR_HOLD)
+    if not hold and not session.in_block:
+        raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
+    if name in session.cursors:
+        raise QueryError(f'cursor "{name}" already exists', "42P03")
+    inner = await prepare_locked(
+        session, replace(prepared.statement, node=node["query"]), prepared.parameter_types, prepared.variables
+    )
+    inner = with_places(session, inner)
+    outcome = await session.run(inner, params, AS_FETCHED)
+    source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
+    if inner.executable is None or not inner.executable.has_effects:
+        await source.begin()  # the columnar copy answers as of the moment at which it is first asked
+    session.cursors[name] = Cursor(
+        name, source, scroll=not options & CURSOR_NO_SCROLL, hold=hold, statement=prepared.text
+    )
+    return Outcome("DECLARE CURSOR")
+
+
+def _cursor(session: Session, name: str) -> Cursor:
+    found = session.cursors.get(name)
+    if found is None:
+        raise QueryError(f'cursor "{name}" does not exist', "34000")
+    return found
+
+
+async def fetch(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """FETCH and MOVE, in every direction."""
+    cursor = _cursor(session, node["portalname"])
+    count = int(node.get("howMany", 0))
+    direction = node.get("direction", "FETCH_FORWARD")
+    amount = None if abs(count) >= FETCH_ALL else abs(count)
+    if direction == "FETCH_ABSOLUTE":
+        rows = await cursor.absolute(count)
+    elif direction == "FETCH_RELATIVE":
+        rows = await cursor.relative(count)
+    elif (direction == "FETCH_BACKWARD") != (count < 0):
+        rows = await cursor.backward(amount)
+    elif count == 0:
+        rows = await cursor.relative(0)
+    else:
+        rows = await cursor.forward(amount)
+    if node.get("ismove"):
+        return Outcome(f"MOVE {len(rows)}")
+    return Outcome(f"FETCH {len(rows)}", cursor.columns, rows=rows)
+
+
+async def close(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """CLOSE name | ALL."""
+    name = node.get("portalname")
+    if name is None:
+        for cursor in session.cursors.values():
+            await cursor.close()
+        session.cursors.clear()
+        return Outcome("CLOSE CURSOR ALL")
+    await _cursor(session, name).close()
+    del session.cursors[name]
+    return Outcome("CLOSE CURSOR")

@@ -1,0 +1,128 @@
+"""What one COPY reads or writes, and rows as lines of the text and CSV formats. PURE.
+
+Source: PostgreSQL 15, COPY, "File Formats".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import find
+from shardforge.scheduler.yielding import breathe
+from shardforge.sql.types.encodings import UTF8, encode
+
+_TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"})
+
+Field = str | None
+
+
+@dataclass(frozen=True, slots=True)
+class CopyFormat:
+    """The options of one COPY."""
+
+    binary: bool = False
+    """`copy.binary` reads and writes it, and nothing below counts."""
+    columns: str = ""
+    """"arrow" or "parquet": `copy.columns` reads and writes it, and nothing below counts."""
+    csv: bool = False
+    delimiter: str = "\t"
+    null: str = "\\N"
+    header: bool = False
+    header_match: bool = False
+    quote: str = '"'
+    escape: str = '"'
+    force_quote: frozenset[int] | None = frozenset()
+    """Columns always quoted; None: all."""
+    force_not_null: frozenset[int] = frozenset()
+    force_null: frozenset[int] = frozenset()
+    encoding: str = UTF8
+    line_end: str = ""
+    """How the lines of a COPY FROM end, where that is known before they are read."""
+
+
+OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")
+"""What files of Arrow and Parquet are read as."""
+
+LineWriter = Callable[[Sequence[Field]], str]
+
+
+class LargeFieldError(Exception):
+    """A field is too long for a line that is made at once: `large_line` makes it."""
+
+
+def line_writer(form: CopyFormat) -> LineWriter:
+    """Fields of one row to its line, newline included. The function raises LargeFieldError."""
+    if form.csv:
+        return lambda fields: (
+            form.delimiter.join([_csv_out(f, i, form, alone=len(fields) == 1) for i, f in enumerate(fields)]) + "\n"
+        )
+    table, null, delimiter = _escapes(form), form.null, form.delimiter
+
+    def escaped(field: str) -> str:
+        if len(field) > sliced.PIECE:
+            raise LargeFieldError
+        return field.translate(table)
+
+    return lambda fields: delimiter.join([null if f is None else escaped(f) for f in fields]) + "\n"
+
+
+def _escapes(form: CopyFormat) -> dict[int, str]:
+    table = dict(_TO_TEXT)
+    table[ord(form.delimiter)] = "\\t" if form.delimiter == "\t" else "\\" + form.delimiter
+    return table
+
+
+def large_line(fields: Sequence[Field], form: CopyFormat) -> list[bytes]:
+    """The line of a row with long fields, in parts, as bytes of the client's character set."""
+    found: list[bytes] = []
+    for part in _large_parts(fields, form):
+        found.append(encode(part, form.encoding))
+        breathe()
+    return found
+
+
+def _large_parts(fields: Sequence[Field], form: CopyFormat) -> Iterator[str]:
+    table = _escapes(form)
+    for number, field in enumerate(fields):
+        if number:
+            yield form.delimiter
+        if field is None:
+            yield form.null
+            continue
+        quoted = form.csv and _is_quoted(field, number, form, alone=len(fields) == 1)
+        if quoted:
+            yield form.quote
+        for start in range(0, len(field), sliced.PIECE):
+            part = field[start : start + sliced.PIECE]
+            yield _doubled(part, form) if quoted else part if form.csv else part.translate(table)
+        if quoted:
+            yield form.quote
+    yield "\n"
+
+
+def header_writer(form: CopyFormat) -> LineWriter:
+    """The names of the columns to the first line: quotes are forced for values only."""
+    return line_writer(replace(form, force_quote=frozenset()))
+
+
+def _csv_out(field: Field, offset: int, form: CopyFormat, *, alone: bool) -> str:
+    if field is None:
+        return form.null
+    if len(field) > sliced.PIECE:
+        raise LargeFieldError
+    return form.quote + _doubled(field, form) + form.quote if _is_quoted(field, offset, form, alone=alone) else field
+
+
+def _is_quoted(field: str, offset: int, form: CopyFormat, *, alone: bool) -> bool:
+    forced = form.force_quote is None or offset in form.force_quote or field == form.null
+    special = any(find(field, c) >= 0 for c in (form.delimiter, form.quote, "\n", "\r"))
+    return forced or special or (alone and field == "\\.")
+
+
+def _doubled(text: str, form: CopyFormat) -> str:
+    """What stands between quotes."""
+    body = text.replace(form.escape, form.escape * 2) if form.escape != form.quote else text
+    return body.replace(form.quote, form.escape + form.quote)

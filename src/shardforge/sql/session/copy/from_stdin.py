@@ -1,0 +1,285 @@
+"""COPY FROM STDIN: what the client sends becomes rows, under the rules of an INSERT."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.sliced import count
+from shardforge.sql.bulk.messages import Encoded
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute.context import Run
+from shardforge.sql.session.copy.binary import BinaryReader, checked
+from shardforge.sql.session.copy.fields import field_reader
+from shardforge.sql.session.copy.format import CopyFormat
+from shardforge.sql.session.copy.lines import LineReader, bad_format
+from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.registry import coercion, input_function, receive_function
+from shardforge.txn.bulk.loaded import Source
+
+BATCH_ROWS = 2000
+BATCH_BYTES = 4 * 1024 * 1024
+"""Rows are inserted once so many of them, or of the client's bytes, are held."""
+PIECE_BYTES = 64 * 1024
+"""So much is read at once; then others may run."""
+SHOWN_BYTES = 100
+"""Longer lines and values are cut in messages."""
+
+Item = Any
+"""A line, or the fields of a binary record."""
+Reader = Callable[[Any], Any]
+
+
+class Insertion(NamedTuple):
+    """An INSERT that takes the rows of a COPY."""
+
+    context: ExecContext
+    executable: Executable
+    table: Table
+    columns: Sequence[Column]
+    form: CopyFormat
+    alone: bool
+    """Whether no other statement came with the COPY."""
+
+
+class CopyIn:
+    """One COPY FROM STDIN: lines are read, made rows and inserted in batches."""
+
+    def __init__(self, into: Insertion) -> None:
+        context, executable, table, columns, form, _ = into
+        self.columns = len(columns)
+        self.binary = form.binary
+        self._context = context
+        self._executable = executable
+        self._table = table.name
+        self._names = [column.name for column in columns]
+        self._readers = [_reader(column, form, context.eval.settings) for column in columns]
+        self._form = form
+        self._stream: LineReader | BinaryReader = BinaryReader(len(columns)) if form.binary else LineReader(form)
+        self._fields: Callable[[Item], Sequence[Any]] = _itself if form.binary else field_reader(form)
+        self._header_due = form.header
+        self._rows: list[tuple[Any, ...]] = []
+        self._held: list[Item] = []
+        """What `_rows` were made of, for messages."""
+        self._held_bytes = 0
+        self._line = 0
+        """Lines before those held."""
+        self._count = 0
+        self._begun = False
+        self._whole: Run | None = None
+        """What all rows run in, if triggers fire for the whole statement."""
+
+    @property
+    def rows(self) -> int:
+        """How many have come so far."""
+        return self._count + len(self._rows)
+
+    @property
+    def lines(self) -> int:
+        """How many lines the rows had that are inserted, with the header."""
+        return self._line
+
+    async def feed(self, data: bytes) -> None:
+        """Take the next piece of the stream."""
+        for start in range(0, len(data), PIECE_BYTES):
+            if start:
+                await asyncio.sleep(0)
+            piece = data[start : start + PIECE_BYTES] if len(data) > PIECE_BYTES else data
+            self._held_bytes += len(piece)
+            await self._take(self._stream.feed(piece))
+
+    def go_on(self, lines: int, rows: int) -> None:
+        """So many lines came before, with so many rows, which somebody else has stored."""
+        self._line, self._count = lines, rows
+        self._header_due = self._header_due and not lines
+
+    async def insert(self, encoded: Encoded, source: Source) -> None:
+        """Insert rows that somebody else has read; `source` has those that are kept."""
+        await self._begin()
+        self._count += await self._executable.insert_encoded(
+            self._context,
+            encoded.portions,
+            lambda offset, error: self._blame_line(encoded.data, offset, error),
+            self._whole,
+            source if encoded.kept else None,
+        )
+
+    def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
+        reader = LineReader(self._form)
+        self._held, self._stream = [*reader.feed(data), *reader.finish()], reader
+        self._blame(offset, error)
+
+    async def flush(self) -> bool:
+        """Insert what is held. False: the stream has ended, whatever still comes."""
+        await self._flush()
+        return not (isinstance(self._stream, LineReader) and self._stream.ended)
+
+    async def close(self) -> None:
+        """Nothing is kept beside the transaction."""
+
+    async def finish(self) -> str:
+        """Insert what is left."""
+        await self._take(self._stream.finish())
+        await self._flush()
+        if self._whole is not None:
+            await self._executable.finish_rows(self._whole)
+        return f"COPY {self._count}"
+
+    # ---------------------------------------------------------------- reading
+
+    async def _take(self, items: Sequence[Item]) -> None:
+        if self._header_due and items:
+            self._header_due = False
+            header, *items = items
+            self._check_header(header)
+            self._line += 1 + header.count(self._inner_end())
+        try:
+            if not self._read_columns(items):
+                self._read_rows(items)
+            if self._stream.failure is not None:
+                raise self._broken(self._stream.failure)
+        except DatabaseError:
+            await self._check_held()
+            raise
+        if len(self._rows) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
+            await self._flush()
+
+    def _broken(self, failure: QueryError) -> QueryError:
+        """What is wrong with the stream after the lines held."""
+        if not isinstance(self._stream, BinaryReader) or self._stream.started:
+            failure.context = self._place(len(self._held))
+        return failure
+
+    def _read_columns(self, items: Sequence[Item]) -> bool:
+        """Read fields column by column; false, and nothing is done, where a row needs a closer look."""
+        readers = self._readers
+        try:
+            records = list(map(self._fields, items))
+            if set(map(len, records)) != {len(readers)}:
+                return False
+            columns = [
+                [None if f is None else read(f) for f in column] if None in column else list(map(read, column))
+                for column, read in zip(zip(*records, strict=True), readers, strict=True)
+            ]
+        except QueryError:
+            return False
+        self._rows += zip(*columns, strict=True)
+        self._held += items
+        return True
+
+    def _read_rows(self, items: Sequence[Item]) -> None:
+        """Read fields one by one, for errors to tell which."""
+        for item in items:
+            place = len(self._held)
+            self._held.append(item)
+            try:
+                fields = self._fields(item)
+                if len(fields) > len(self._names):
+                    raise bad_format("extra data after last expected column")
+            except QueryError as error:
+                error.context = self._place(place, item)
+                raise
+            values = []
+            for name, field, read in zip(self._names, fields, self._readers, strict=False):
+                try:
+                    values.append(None if field is None else read(field))
+                except QueryError as error:
+                    error.context = self._place(place, field, column=name)
+                    raise
+            if len(values) < len(self._names):
+                missing = bad_format(f'missing data for column "{self._names[len(values)]}"')
+                missing.context = self._place(place, item)
+                raise missing
+            self._rows.append(tuple(values))
+
+    def _check_header(self, line: str) -> None:
+        if not self._form.header_match:
+            return
+        expected = self._names
+        try:
+            found = self._fields(line)
+            if len(found) != len(expected):
+                raise bad_format(
+                    f"wrong number of fields in header line: got {len(found)}, expected {len(expected)}",
+                )
+            for number, (name, wanted) in enumerate(zip(found, expected, strict=True), 1):
+                if name is None:
+                    raise bad_format(
+                        f'column name mismatch in header line field {number}: got null value ("{self._form.null}"), '
+                        f'expected "{wanted}"'
+                    )
+                if name != wanted:
+                    raise bad_format(
+                        f'column name mismatch in header line field {number}: got "{name}", expected "{wanted}"'
+                    )
+        except QueryError as error:
+            error.context = self._place(0, line)
+            raise
+
+    # ---------------------------------------------------------------- writing
+
+    async def _begin(self) -> None:
+        if not self._begun:
+            self._begun = True
+            self._whole = await self._executable.begin_rows(self._context)
+
+    async def _flush(self) -> None:
+        rows = self._rows
+        await self._begin()
+        if rows:
+            self._count += await self._executable.insert_rows(self._context, rows, self._blame, self._whole)
+        self._line = self._line_of(len(self._held) - 1) if self._held else self._line
+        self._rows, self._held, self._held_bytes = [], [], 0
+
+    async def _check_held(self) -> None:
+        """A line that cannot be read ends the COPY, but an earlier one that breaks a rule is told first."""
+        await self._executable.check_rows(self._context, self._rows, self._blame)
+
+    def _blame(self, offset: int, error: DatabaseError) -> None:
+        """Say which line an error is about."""
+        late = error.sqlstate == "23505"  # PostgreSQL has forgotten the line by then, not its number
+        error.context = self._place(offset, None if late else self._held[offset])
+
+    # ---------------------------------------------------------------- places
+
+    def _line_of(self, offset: int) -> int:
+        """The number of a line that is held. Line ends inside quotes count."""
+        number = self._line + offset + 1
+        if self._form.csv:
+            inner = self._inner_end()
+            number += sum(count(line, inner) for line in self._held[: offset + 1])
+        return number
+
+    def _inner_end(self) -> str:
+        """What ends a line inside quotes."""
+        return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
+
+    def _place(self, offset: int, shown: Item = None, *, column: str = "") -> str:
+        """`COPY t, line 2, column a: "x"`, as much of it as is known."""
+        before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
+        place = f"COPY {self._table}, line {before}"
+        if column:
+            place += f", column {column}"
+        return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
+
+
+def _itself(item: Item) -> Sequence[Any]:
+    return item  # type: ignore[no-any-return]
+
+
+def _cut(text: str) -> str:
+    raw = text.encode()
+    return text if len(raw) <= SHOWN_BYTES else raw[:SHOWN_BYTES].decode(errors="ignore") + "..."
+
+
+def _reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
+    """A field to a value of the column, cut, padded or rounded as an assignment does."""
+    if form.binary:
+        read: Reader = checked(receive_function(column.type_oid, settings))
+    else:
+        read = input_function(column.type_oid, settings, column.typmod)
+    fit = coercion(column.type_oid, column.typmod, explicit=False)
+    return read if fit is None else lambda field: fit(read(field))

@@ -1,0 +1,1 @@
+"""What catalog tables and information functions ask of a session."""

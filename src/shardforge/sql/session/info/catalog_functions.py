@@ -1,0 +1,547 @@
+"""What SQL functions ask the catalog: names and oids, visibility, definitions, descriptions, sequences.
+
+`CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. Its methods have the names that
+`sql.functions.system.catalog_info` calls; None is NULL. Source: PostgreSQL 15,
+src/backend/utils/adt/{regproc,ruleutils}.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, abridged
+from shardforge.sql import pgdata
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.dml.view_columns import writable_events
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
+from shardforge.sql.bind.scope import Shared
+from shardforge.sql.catalog.descriptors import (
+    DOMAIN_OIDS,
+    Enum,
+    EnumLabel,
+    Routine,
+    Table,
+    View,
+)
+from shardforge.sql.catalog.descriptors import (
+    Sequence as SequenceDescriptor,
+)
+from shardforge.sql.catalog.policies import limited_by, queries_of
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.routines import inputs, row_of, signature
+from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.typenames import extension_name
+from shardforge.sql.ddl.routines.bodies import statements_of
+from shardforge.sql.parse import parse_type_name
+from shardforge.sql.session.info.comments import comment_on
+from shardforge.sql.session.info.object_descriptions import describe_object
+from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
+from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
+from shardforge.sql.session.info.search_objects import SearchObjects
+from shardforge.sql.session.owned_sequences import owned_sequence
+from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.stored.partition_constraints import partition_constraint
+from shardforge.sql.stored.printer import (
+    Style,
+    body_text,
+    policy_text,
+    pretty_text,
+    rule_text,
+    view_rule_text,
+    view_text,
+)
+from shardforge.sql.stored.routines import options_text, quoted_body
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.stored.triggers import trigger_text
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.integers import regprocedure_text, written_oid
+from shardforge.sql.types.registry import (
+    UNNAMED,
+    array_of,
+    type_by_oid,
+    type_named,
+)
+from shardforge.sql.virtual.relations import rewrite_oid
+from shardforge.storedtypes import is_composite
+
+
+class CatalogFunctions(SearchObjects):
+    """Answers about objects, from one snapshot, under one search path."""
+
+    def __init__(
+        self,
+        snapshot: CatalogSnapshot,
+        search_path: Sequence[str],
+        settings: TypeSettings,
+        sequences: tuple[SequenceStore, SequenceState] | None = None,
+    ) -> None:
+        super().__init__(snapshot, search_path)
+        self.access: Access | None = None
+        """What limits the current user; None: nothing does."""
+        self._reader = Reader(snapshot, search_path, settings)
+        self._definitions = Definitions(self._reader)
+        self._labels: dict[int, dict[float, str]] = {}
+        """Of enums met so far: value to label."""
+        self._sequences = None if sequences is None else SequenceFunctions(*sequences)
+
+    # ---- names and oids --------------------------------------------------------------------------
+
+    def regclass_in(self, text: str) -> int:
+        """The oid of the relation that a name means; '-' is 0, digits are an oid. Raises: 42P01, 3F000, 42602."""
+        return self._written(oids.REGCLASS, text)
+
+    def regclass_out(self, oid: int) -> str:
+        """The relation's name as SQL; the number for an oid that is none."""
+        return "-" if oid == 0 else self._reader.name_by_id(oid) or str(oid)
+
+    def regtype_in(self, text: str) -> int:
+        """The oid of the type that SQL's name for it means. Raises: 42704."""
+        if (written := written_oid(text)) is not None:
+            return written
+        node = parse_type_name(text)
+        names = [part["String"]["sval"] for part in node["names"]]
+        found = type_named(names[-1]) if len(names) == 1 or names[0] == "pg_catalog" else None
+        if found is None:
+            schema = names[0] if len(names) == 2 else None
+            oid = self.snapshot.user_type(schema, names[-1], self.search_path)
+            if not oid:
+                raise QueryError(f'type "{".".join(names)}" does not exist', "42704")
+            row = self.snapshot.row_type(oid)
+            if row is not None:
+                return row.array_type_oid if node.get("arrayBounds") else oid
+            if oid in DOMAIN_OIDS:
+                return oid | 1 if node.get("arrayBounds") else oid
+            found = type_by_oid(oid)
+        array = array_of(found) if node.get("arrayBounds") else None
+        return found.oid if array is None else array.oid
+
+    def regtype_out(self, oid: int) -> str:
+        """The type's SQL name."""
+        shown = self.format_type(oid, None)
+        return str(oid) if shown == UNNAMED else shown
+
+    def format_type(self, oid: int, typmod: int | None) -> str:
+        """The type's SQL name with its modifier, names of enums and row types among them; ??? for no type."""
+        return self._reader.type_name(oid, typmod)
+
+    # ---- enums -----------------------------------------------------------------------------------
+
+    def enum_values(self, oid: int, choose: Callable[[list[float]], list[float]]) -> list[float]:
+        """The chosen values of an enum type, in order. Raises: 55P04 when one of these may not be used yet."""
+        enum = self._enum(oid)
+        labels = {label.order: label for label in enum.labels}
+        chosen = choose(list(labels))
+        for value in chosen:
+            self._require_safe(enum, labels[value])
+        return chosen
+
+    def enum_in(self, oid: int, text: str) -> float:
+        """The value with a label. Raises: 22P02, 55P04."""
+        enum = self._enum(oid)
+        for label in enum.labels:
+            if label.name == text:
+                self._require_safe(enum, label)
+                return label.order
+        raise QueryError(f'invalid input value for enum {self.format_type(oid, None)}: "{text}"', "22P02")
+
+    def enum_out(self, oid: int, value: float) -> str:
+        """The label of a value."""
+        known = self._labels.get(oid)
+        if known is None:
+            labels = self._enum(oid).labels
+            known = self._labels[oid] = {label.order: label.name for label in labels}
+        found = known.get(value)
+        if found is None:
+            raise QueryError(f"cache lookup failed for enum {oid}, value {value}", "XX000")
+        return found
+
+    def row_fields(self, oid: int) -> tuple[tuple[str, int, int], ...]:
+        """(name, type, modifier) of the fields of a composite type."""
+        found = self.snapshot.row_type(oid)
+        if found is None:
+            raise QueryError(f"cache lookup failed for type {oid}", "XX000")
+        return tuple((c.name, c.type_oid, c.typmod) for c in found.columns if not c.dropped and not c.hidden)
+
+    def declared_types(self, oid: int) -> tuple[int, ...]:
+        """The domain, or else the type, of each field of a row type; () for a type that is gone."""
+        found = self.snapshot.row_type(oid)
+        columns = () if found is None else found.columns
+        return tuple(c.domain or c.type_oid for c in columns if not c.dropped and not c.hidden)
+
+    def _enum(self, oid: int) -> Enum:
+        found = self.snapshot.enum_by_id(oid)
+        if found is None:
+            raise QueryError(f"cache lookup failed for type {oid}", "XX000")
+        return found
+
+    def _require_safe(self, enum: Enum, label: EnumLabel) -> None:
+        if not self.snapshot.user_types.is_safe(enum, label):
+            raise QueryError(
+                f'unsafe use of new value "{label.name}" of enum type {self._reader.type_name(enum.id)}',
+                "55P04",
+                hint="New enum values must be committed before they can be used.",
+            )
+
+    def regnamespace_in(self, text: str) -> int:
+        """The oid of a schema. Raises: 3F000."""
+        if (written := written_oid(text)) is not None:
+            return written
+        parts = split_name(text)
+        if len(parts) != 1:
+            raise QueryError("invalid name syntax", "42602")
+        return self.snapshot.schema_for_lookup(parts[0], self.search_path).id
+
+    def regnamespace_out(self, oid: int) -> str:
+        """The schema's name."""
+        if oid == 0:
+            return "-"
+        schema = self.snapshot.schema_by_id(oid)
+        return str(oid) if schema is None else quote_identifier(schema.name)
+
+    def regrole_in(self, text: str) -> int:
+        """The oid of a role. Raises: 42704."""
+        if (written := written_oid(text)) is not None:
+            return written
+        parts = split_name(text)
+        if len(parts) != 1:
+            raise QueryError("invalid name syntax", "42602")
+        role = self.snapshot.role_named(parts[0])
+        if role is None:
+            raise QueryError(f'role "{abridged(parts[0])}" does not exist', "42704")
+        return role.id
+
+    def regrole_out(self, oid: int) -> str:
+        """The role's name."""
+        if oid == 0:
+            return "-"
+        role = self.snapshot.role_by_id(oid)
+        return str(oid) if role is None else quote_identifier(role.name)
+
+    def _written(self, target: int, text: str) -> int:
+        """What a literal of a reg* type means."""
+        environment = BindEnvironment(catalog=self.snapshot, search_path=self.search_path)
+        return lookup_reg_literal(Shared(environment), target, text)
+
+    def regproc_in(self, text: str) -> int:
+        """The oid of the only function with a name. Raises: 42883, 42725, 3F000."""
+        return self._written(oids.REGPROC, text)
+
+    def regprocedure_in(self, text: str) -> int:
+        """The oid of the function with a name and argument types. Raises: 42883, 42704, 3F000."""
+        return self._written(oids.REGPROCEDURE, text)
+
+    def regoper_in(self, text: str) -> int:
+        """The oid of the only operator with a name. Raises: 42883, 42725."""
+        return self._written(oids.REGOPER, text)
+
+    def regoperator_in(self, text: str) -> int:
+        """The oid of the operator with a name and operand types. Raises: 42883, 42704."""
+        return self._written(oids.REGOPERATOR, text)
+
+    def regproc_out(self, oid: int) -> str:
+        """The function's name; with its schema when the bare name is not unique, as PostgreSQL shows it."""
+        if oid == 0:
+            return "-"
+        own = self.snapshot.routines.get(oid)
+        if own is not None:
+            name, schema = own.routine.name, self.snapshot.schema_by_id(own.routine.schema_id)
+            same = [k for k in self.snapshot.routines.named(name) if self.routine_is_visible(k.routine.id)]
+            plain = [own] == same and not pgdata.procs_named(name)
+            return quote_identifier(name) if plain or schema is None else quote_qualified(schema.name, name)
+        row = pgdata.proc_by_oid(oid)
+        if row is None:
+            return str(oid)
+        unique = len(pgdata.procs_named(row.proname)) == 1
+        return quote_identifier(row.proname) if unique else quote_qualified("pg_catalog", row.proname)
+
+    def regprocedure_out(self, oid: int) -> str:
+        """The function's name with the types of its arguments."""
+        own = self.snapshot.routines.get(oid)
+        if own is None:
+            return regprocedure_text(oid)
+        name = quote_identifier(own.routine.name)
+        schema = self.snapshot.schema_by_id(own.routine.schema_id)
+        if schema is not None and not self.routine_is_visible(oid):
+            name = quote_qualified(schema.name, own.routine.name)
+        return f"{name}({','.join(self.format_type(p.declared, None) for p in inputs(own.routine))})"
+
+    # ---- routines --------------------------------------------------------------------------------
+
+    def proc_row(self, oid: int) -> pgdata.ProcRow | None:
+        """The row of pg_proc of one of the database's own routines."""
+        known = self.snapshot.routines.get(oid)
+        return None if known is None else row_of(known.routine, declared=True)
+
+    def visible(self, text: str) -> str:
+        """Stored text as people read it."""
+        return self._reader.visible(text)
+
+    def quoted(self, name: str) -> str:
+        """A name as SQL."""
+        return quote_identifier(name)
+
+    def functiondef(self, proc: pgdata.ProcRow) -> tuple[str, str]:
+        """CREATE OR REPLACE up to the parameters, and what follows the result type."""
+        known = self.snapshot.routines.get(proc.oid)
+        if known is None:
+            routine = Routine(
+                proc.oid,
+                proc.proname,
+                PG_CATALOG,
+                proc.prolang,
+                proc.prosrc,
+                volatility=proc.provolatile,
+                strict=proc.proisstrict,
+                parallel="s",
+                cost=1.0 if proc.prolang in ("c", "internal") else 100.0,
+            )
+        else:
+            routine = known.routine
+        schema = self.snapshot.schema_by_id(routine.schema_id)
+        assert schema is not None, "a routine's schema exists while the routine does"
+        word = "FUNCTION" if routine.kind == "f" else "PROCEDURE"
+        head = f"CREATE OR REPLACE {word} {quote_qualified(schema.name, routine.name)}"
+        return head, f"{options_text(routine)}{self.standard_body(routine.id) or quoted_body(routine)}\n"
+
+    def standard_body(self, oid: int) -> str | None:
+        """The body of a routine that is RETURN or BEGIN ATOMIC."""
+        known = self.snapshot.routines.get(oid)
+        if known is None or not known.routine.standard_body:
+            return None
+        routine = known.routine
+        return body_text(
+            self._reader, routine, lambda env: ((s.node, s.environment) for s in statements_of(routine, env))
+        )
+
+    def routine_is_visible(self, oid: int) -> bool | None:
+        """Whether no schema before it in the path has a routine of the same name and arguments."""
+        known = self.snapshot.routines.get(oid)
+        if known is None:
+            return None
+        wanted = signature(known.routine)
+        for name in self.search_path:
+            schema = self.snapshot.schema_by_name(name)
+            for other in self.snapshot.routines.named(known.routine.name):
+                if schema is not None and other.routine.schema_id == schema.id and signature(other.routine) == wanted:
+                    return other is known
+        return False
+
+    def get_triggerdef(self, oid: int, pretty: bool) -> str | None:
+        """CREATE TRIGGER; NULL for no trigger."""
+        found = self.snapshot.parts.triggers.get(oid)
+        if found is None:
+            return None
+        relation, trigger = found
+        table = relation if isinstance(relation, Table) else relation.as_table()
+        on = self._reader.relation_name(relation)
+        if not pretty:
+            on = quote_qualified(*self.snapshot.qualified_name(relation))
+        function = extension_name(trigger.routine, self.snapshot, self.search_path)
+        function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
+        referenced = self._reader.name_by_id(trigger.constraint_table) or ""
+        if pretty and trigger.condition is not None:
+            trigger = replace(trigger, condition=pretty_text(self._reader, table, trigger.condition, of_trigger=True))
+        return self.visible(trigger_text(table, trigger, on, function, referenced))
+
+    def get_ruledef(self, oid: int, pretty: bool) -> str | None:
+        """A rule as a statement."""
+        for relation, rule in ruled(self.snapshot):
+            if rule.oid == oid:
+                return rule_text(self._reader, relation, rule, Style(pretty))
+        view = next((relation for relation, _ in self.snapshot.queries() if rewrite_oid(relation.id) == oid), None)
+        return None if view is None else view_rule_text(self._reader, view, Style(pretty))
+
+    # ---- visibility ------------------------------------------------------------------------------
+
+    def table_is_visible(self, oid: int) -> bool | None:
+        """Whether the bare name finds this relation; NULL for no relation."""
+        relation = self.snapshot.relation_by_id(oid)
+        if relation is None:
+            return self.type_is_visible(oid) if is_composite(oid) else None
+        return self.snapshot.is_visible(relation, self.search_path)
+
+    def type_is_visible(self, oid: int) -> bool | None:
+        """Whether the bare name finds this enum, domain, row type, type of an extension, or the array over it."""
+        owner = self.snapshot.extensions.owner_of(oid)
+        if owner is not None:
+            return owner.name in self.snapshot.sources(self.search_path)
+        found = self.snapshot.type_by_id(oid)
+        if found is not None:
+            return self.snapshot.user_type(None, found.name, self.search_path) == found.id
+        relation = self.snapshot.parts.row_types.get(oid)
+        return None if relation is None else self.snapshot.is_visible(relation, self.search_path)
+
+    def current_schemas(self, implicit: bool) -> list[str]:
+        """The path's schemas that exist."""
+        return self.snapshot.current_schemas(self.search_path, implicit=implicit)
+
+    # ---- definitions -----------------------------------------------------------------------------
+
+    def get_expr(self, text: str, relation: int, pretty: bool) -> str | None:
+        """A stored expression (adbin, conbin, indexprs, indpred) as people read it."""
+        found = self.snapshot.relation_by_id(relation)
+        if isinstance(found, IndexRelation):
+            found = found.table
+        if not isinstance(found, Table) or (found.bound is not None and found.bound.text == text):
+            return self._reader.visible(text)
+        for policy, place in queries_of(found):
+            if getattr(policy, place).query == text:
+                return policy_text(self._reader, getattr(policy, place), Style(pretty))
+        return self._definitions.expression(found, text, pretty=pretty)
+
+    def row_security_active(self, relation: int) -> bool:
+        """Whether the policies of a table hold for the current user."""
+        found = self.snapshot.relation_by_id(relation)
+        if not isinstance(found, Table) or self.access is None:
+            return False
+        return limited_by(self.snapshot, found, self.access.role) is not None
+
+    def get_partkeydef(self, oid: int) -> str | None:
+        """The PARTITION BY clause of a table."""
+        found = self.snapshot.table_by_id(oid)
+        return None if found is None else self._definitions.partition_key(found)
+
+    def get_partition_constraintdef(self, oid: int) -> str | None:
+        """The condition that the rows of a partition fulfil."""
+        found = self.snapshot.table_by_id(oid)
+        return None if found is None else partition_constraint(self.snapshot, self._definitions, found)
+
+    def partition_tree(self, oid: int) -> Iterator[tuple[int, int | None, bool, int]]:
+        """What pg_partition_tree shows of a table or index."""
+        return partition_tree(self.snapshot, oid)
+
+    def partition_ancestors(self, oid: int) -> Iterator[int]:
+        """A table or index and what it is a part of, the innermost first."""
+        return partition_ancestors(self.snapshot, oid)
+
+    def writable(self, oid: int, column: int, include_triggers: bool) -> str:
+        """Which of 'i' INSERT, 'u' UPDATE and 'd' DELETE a relation takes, or a column if it is not 0."""
+        found = self.snapshot.relation_by_id(oid)
+        if not isinstance(found, Table | View):
+            return ""
+        names = [own.name for own in found.columns if own.id == column] if column else None
+        return "".join(sorted(writable_events(self.snapshot, found, names, triggers=include_triggers)))
+
+    def get_constraintdef(self, oid: int, pretty: bool) -> str | None:
+        """A constraint's clause."""
+        return self._definitions.constraint(oid, pretty=pretty)
+
+    def get_statisticsdef(self, oid: int) -> tuple[str, str, list[str]] | None:
+        """See `Definitions.statistics`."""
+        return self._definitions.statistics(oid)
+
+    def get_indexdef(self, oid: int, column: int, pretty: bool) -> str | None:
+        """CREATE INDEX of an index, or one of its columns (from 1)."""
+        found = self.snapshot.relation_by_id(oid)
+        if not isinstance(found, IndexRelation):
+            return None
+        table, index = found.table, found.index
+        if column == 0:
+            return self._definitions.index(table, index, pretty=pretty, qualified=not pretty)
+        if 1 <= column <= len(index.columns):
+            return self._definitions.index_column(table, index.columns[column - 1], pretty=pretty)
+        extra = column - len(index.columns) - 1
+        if 0 <= extra < len(index.include):
+            names = {c.id: c.name for c in table.columns}
+            return quote_identifier(names[index.include[extra]])
+        return ""
+
+    def get_viewdef(self, oid: int, pretty: bool, width: int = 0) -> str | None:
+        """A view's query."""
+        found = self.snapshot.relation_by_id(oid)
+        if isinstance(found, View) or (isinstance(found, Table) and found.query is not None):
+            return view_text(self._reader, found, Style(pretty, width=width))
+        return None
+
+    def get_userbyid(self, oid: int) -> str:
+        """A role's name."""
+        role = self.snapshot.role_by_id(oid)
+        return f"unknown (OID={oid})" if role is None else role.name
+
+    def get_serial_sequence(self, table: str, column: str) -> str | None:
+        """The sequence that a serial or identity column owns, qualified. Raises: 42P01, 42703."""
+        relation = self.snapshot.relation_by_id(self.regclass_in(table))
+        if relation is None:
+            raise QueryError(f'relation "{table}" does not exist', "42P01")
+        found = owned_sequence(self.snapshot, relation, column)
+        return None if found is None else quote_qualified(*self.snapshot.qualified_name(found))
+
+    # ---- descriptions ----------------------------------------------------------------------------
+
+    def obj_description(self, oid: int, catalog: str | None) -> str | None:
+        """The comment of an object; `catalog`: where it is a row, None for anywhere."""
+        return comment_on(self.snapshot, oid, catalog)
+
+    def describe_object(self, classid: int, oid: int, part: int) -> str | None:
+        """The kind and name of an object. Raises: XX000."""
+        return describe_object(self, classid, oid, part)
+
+    def col_description(self, oid: int, column: int) -> str | None:
+        """The comment of a column."""
+        relation = self.snapshot.relation_by_id(oid)
+        if isinstance(relation, (Table, View)):
+            return relation.column_comments.get(column)
+        return None
+
+    def shobj_description(self, oid: int, catalog: str) -> str | None:
+        """The comment of a database or role."""
+        if catalog == "pg_database":
+            return next((d.comment for d in self.snapshot.databases() if d.id == oid), None)
+        role = self.snapshot.role_by_id(oid) if catalog == "pg_authid" else None
+        return None if role is None else role.comment
+
+    # ---- sequences -------------------------------------------------------------------------------
+
+    @property
+    def _own_sequences(self) -> SequenceFunctions:
+        assert self._sequences is not None, "a session's catalog has its sequences"
+        return self._sequences
+
+    def nextval(self, oid: int) -> int:
+        """The next value. Raises: MustWaitError; 2200H."""
+        self._require_sequence(oid, "Uw")
+        return self._own_sequences.nextval(oid)
+
+    def check_use(self, oid: int) -> None:
+        """Raises: 42501 unless the user may draw the sequence's values."""
+        self._require_sequence(oid, "Uw")
+
+    def currval(self, oid: int) -> int:
+        """The session's last value. Raises: 55000."""
+        self._require_sequence(oid, "Ur")
+        return self._own_sequences.currval(oid)
+
+    def lastval(self) -> int:
+        """The value of the session's last nextval. Raises: 55000, 42501."""
+        return self.currval(self._own_sequences.last_used())
+
+    def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
+        """What sets the position. Raises: 22003."""
+        self._require_sequence(oid, "w")
+        return self._own_sequences.setval(oid, value, called)
+
+    def _require_sequence(self, oid: int, rights: str) -> None:
+        """Raises: 42501 unless the user has one of the rights. Those of identity columns take none."""
+        found = self.snapshot.relation_by_id(oid)
+        if found is not None and not isinstance(found, SequenceDescriptor):
+            raise QueryError(f'"{found.name}" is not a sequence', "42809")
+        if self.access is not None and found is not None and not found.identity:
+            self.access.require(found, rights)
+
+    # ---- privileges ------------------------------------------------------------------------------
+
+    def has_privilege(
+        self, kind: str, role: str | int, found: str | int, column: str | int | None, rights: str
+    ) -> bool | None:
+        """has_..._privilege."""
+        return has_privilege(self, kind, role, found, column, rights)
+
+    def has_role(self, role: str | int, other: str | int, rights: str) -> bool | None:
+        """pg_has_role."""
+        return has_role(self, role, other, rights)

@@ -1,0 +1,217 @@
+"""A session as its catalog tables see it: what pg_stat_activity, pg_settings, pg_locks and their kin are made from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from typing import TYPE_CHECKING, Any
+
+from shardforge.sql.catalog.codec import Position
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.large_objects import LargeObject, tables_of
+from shardforge.sql.catalog.progress import Progress
+from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseFigures, RowLock, TableFigures
+from shardforge.sql.catalog.roles import READ_ALL_STATS
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, FewRelations
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.functions.system.system_columns import transaction_number
+from shardforge.sql.functions.waiting import MustWaitError
+from shardforge.sql.session.info.lock_view import advisory_locks, row_locks
+from shardforge.sql.session.settings.values import Settings
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+UNIX_EPOCH_TO_2000_US = 946_684_800_000_000
+
+
+def _hidden(other: Session) -> Activity:
+    """A session of another role."""
+    name = other.settings.show("application_name")
+    query = "<insufficient privilege>"
+    return Activity(other.process_id, other.database, other.user, name, None, None, None, query, None, None, None, None)
+
+
+class Introspection:
+    """The `VirtualContext` of one session."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self._positions: dict[int, Position] = {}
+        self._large_objects: list[LargeObject] | None = None
+        self._snapshot: CatalogSnapshot | None = None
+        self.wanted: tuple[str, frozenset[Any]] | None = None
+
+    def only(self, relations: Iterable[int], column: str, values: frozenset[Any]) -> Introspection:
+        """See `VirtualContext`."""
+        found = copy(self)
+        found._snapshot, found.wanted = FewRelations(self.snapshot, relations), (column, values)
+        return found
+
+    @property
+    def snapshot(self) -> CatalogSnapshot:
+        """The catalog that the statement is bound to: one for all rows, though others run between two of them."""
+        if self._snapshot is None:
+            self._snapshot = self.session.catalog
+        return self._snapshot
+
+    @property
+    def settings(self) -> Settings:
+        """The session's parameters."""
+        return self.session.settings
+
+    @property
+    def search_path(self) -> tuple[str, ...]:
+        """Where names are looked up."""
+        return self.session.search_path
+
+    @property
+    def statement_us(self) -> int:
+        """The statement's time, in microseconds since 2000."""
+        return self.session.statement_us - UNIX_EPOCH_TO_2000_US
+
+    def activity(self) -> Iterator[Activity]:
+        """Every session of the node."""
+        for other in list(self.session.instance.sessions.values()):
+            if not self._may_watch(other.user):
+                yield _hidden(other)
+                continue
+            in_transaction = other.in_block or other.open_transaction is not None
+            began = other.transaction_us - UNIX_EPOCH_TO_2000_US
+            yield Activity(
+                pid=other.process_id,
+                database=other.database,
+                user=other.user,
+                application_name=other.settings.show("application_name"),
+                client_addr=other.client or None,
+                client_port=None,
+                state=other.state,
+                query=other.query,
+                backend_start=other.started_us - UNIX_EPOCH_TO_2000_US,
+                xact_start=began if in_transaction else None,
+                query_start=other.statement_us - UNIX_EPOCH_TO_2000_US,
+                state_change=other.state_us - UNIX_EPOCH_TO_2000_US,
+                number=transaction_number(began, other.process_id) if in_transaction else None,
+                ssl=other.settings.show("ssl") == "on",
+            )
+
+    def progress(self) -> Iterator[tuple[int, Progress]]:
+        """How far long statements are, of sessions that the user may watch."""
+        instance = self.session.instance
+        for pid, progress in list(instance.catalog.progress.items()):
+            other = instance.sessions.get(pid)
+            if other is not None and self._may_watch(other.user):
+                yield pid, progress
+
+    def _may_watch(self, user: str) -> bool:
+        """Whether the user may see what another's sessions do."""
+        access = self.session.access
+        if access is None or READ_ALL_STATS in access.roles:
+            return True
+        role = self.snapshot.role_named(user)
+        return role is not None and role.id in access.roles
+
+    def table_locks(self) -> Iterable[tuple[int, int, int, bool]]:
+        """(pid, table oid, mode, granted) of every table lock and waiter."""
+        for name, table, mode, granted in self.session.instance.catalog.locks.held():
+            if isinstance(name, int):
+                yield name, table, int(mode), granted
+
+    def row_locks(self) -> Iterator[RowLock]:
+        """Every row lock and waiter."""
+        return row_locks(self.session.instance, self.snapshot)
+
+    def advisory_locks(self) -> Iterator[AdvisoryLock]:
+        """Every advisory lock and waiter."""
+        return advisory_locks(self.session.instance)
+
+    @property
+    def started_us(self) -> int:
+        """When the node started, in microseconds since 2000."""
+        return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
+
+    def database_figures(self, name: str) -> DatabaseFigures:
+        """What was done in a database."""
+        instance = self.session.instance
+        usage, telemetry = instance.usage, instance.telemetry
+        tables = [table.id for table in instance.catalog.current(name).tables()]
+        used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
+        return DatabaseFigures(
+            telemetry.committed_in.get(name, 0),
+            telemetry.rolled_back_in.get(name, 0),
+            sum(usage.of(oid).rows_read for oid in tables + used),
+            sum(usage.of(oid).inserted for oid in tables),
+            sum(usage.of(oid).updated for oid in tables),
+            sum(usage.of(oid).deleted for oid in tables),
+        )
+
+    def table_figures(self, table: Table) -> TableFigures:
+        """What was done with a table, and how many rows it has."""
+        counts = self.session.instance.usage.of(table.id)
+        live, dead = self.session.instance.sizes(self.snapshot).rows(table)
+        return TableFigures(
+            counts.scans,
+            counts.rows_read,
+            counts.inserted,
+            counts.updated,
+            counts.deleted,
+            live,
+            dead,
+        )
+
+    def index_scans(self, index: Index) -> tuple[int, int]:
+        """How often an index was used, and how many rows it found."""
+        counts = self.session.instance.usage.of(index.id)
+        return counts.scans, counts.rows_read
+
+    def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
+        """Where these sequences are. Raises: MustWaitError, until all are read."""
+        positions = self._positions
+
+        async def read() -> None:
+            for sequence in sequences:
+                positions[sequence.id] = await self.session.instance.catalog.sequences.position(sequence)
+
+        if not all(sequence.id in positions for sequence in sequences):
+            raise MustWaitError(read)
+        return [positions[sequence.id] for sequence in sequences]
+
+    def large_objects(self) -> list[LargeObject]:
+        """The large objects of the database. Raises: MustWaitError, until all are read."""
+        session = self.session
+
+        async def read() -> None:
+            found: list[LargeObject] = []
+            store = await session.large_objects.store(TableLockMode.ACCESS_SHARE)
+            async for some in store.all(session.transaction()):
+                found += some
+            self._large_objects = found
+
+        if self._large_objects is None and tables_of(self.snapshot) is not None:
+            raise MustWaitError(read)
+        return self._large_objects or []
+
+    def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], bool]]:
+        """(name, text, prepare time, parameter type oids, made by SQL) of the named ones."""
+        for name, prepared in self.session.prepared.items():
+            if name:
+                yield (
+                    name,
+                    prepared.text,
+                    self.statement_us,
+                    prepared.described_types,
+                    prepared.by_sql,
+                )
+
+    def cursors(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
+        """(name, text, holdable, binary, scrollable, creation time)."""
+        for cursor in self.session.cursors.values():
+            yield (
+                cursor.name,
+                cursor.statement,
+                cursor.hold,
+                False,
+                cursor.scroll,
+                self.statement_us,
+            )

@@ -1,0 +1,213 @@
+"""pg_describe_object: what people call an object that pg_depend names by numbers.
+
+Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (getObjectDescription).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import QueryError
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.types.integers import regoperator_text
+from shardforge.sql.types.registry import UNNAMED
+from shardforge.sql.types.textsearch_names import PARSER, TEMPLATES
+from shardforge.sql.virtual.functions import LANGUAGES
+from shardforge.sql.virtual.indexes import METHODS, families
+from shardforge.sql.virtual.relations import default_oid, rewrite_oid
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+
+_METHOD_NAMES: Final = {oid: name for oid, name, _, _ in METHODS}
+
+
+def _relation(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = catalog.snapshot.relation_by_id(oid)
+    if found is None:
+        return None
+    if isinstance(found, IndexRelation):
+        kind = "index"
+    elif isinstance(found, Table):
+        kind = "table" if found.query is None else "materialized view"
+    elif isinstance(found, Sequence):
+        kind = "sequence"
+    else:
+        kind = "view" if isinstance(found, View) or found.kind == "v" else "table"
+    return f"{kind} {catalog.regclass_out(oid)}"
+
+
+def _column(catalog: CatalogFunctions, oid: int, number: int) -> str | None:
+    found = catalog.snapshot.relation_by_id(oid)
+    if isinstance(found, (Table, View)):
+        for column in found.columns:
+            if column.id == number and not column.dropped:
+                return f"column {quote_identifier(column.name)} of {_relation(catalog, oid)}"
+    return None
+
+
+def _constraint(catalog: CatalogFunctions, oid: int) -> str | None:
+    parts = catalog.snapshot.parts
+    found = parts.constraints.get(oid) or parts.triggers.get(oid)  # a constraint trigger has its constraint's oid
+    if found is None:
+        return None
+    holder, part = found
+    shown = f"constraint {quote_identifier(part.name)}"
+    return f"{shown} on {_relation(catalog, holder.id)}" if isinstance(holder, Table) else shown
+
+
+def _default(catalog: CatalogFunctions, oid: int) -> str | None:
+    for table in catalog.snapshot.tables():
+        for column in table.columns:
+            if default_oid(table.id, column.id) == oid:
+                return f"default value for {_column(catalog, table.id, column.id)}"
+    return None
+
+
+def _rule(catalog: CatalogFunctions, oid: int) -> str | None:
+    for relation, _ in catalog.snapshot.queries():
+        if rewrite_oid(relation.id) == oid:
+            return f"rule _RETURN on {_relation(catalog, relation.id)}"
+    for relation, rule in ruled(catalog.snapshot):
+        if rule.oid == oid:
+            return f"rule {rule.name} on {_relation(catalog, relation.id)}"
+    return None
+
+
+def _policy(catalog: CatalogFunctions, oid: int) -> str | None:
+    for table in catalog.snapshot.tables():
+        for policy in table.policies:
+            if policy.oid == oid:
+                return f"policy {policy.name} on {_relation(catalog, table.id)}"
+    return None
+
+
+def _trigger(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = catalog.snapshot.parts.triggers.get(oid)
+    if found is None:
+        return None
+    relation, trigger = found
+    return f"trigger {quote_identifier(trigger.name)} on {_relation(catalog, relation.id)}"
+
+
+def _type(catalog: CatalogFunctions, oid: int) -> str | None:
+    name = catalog.format_type(oid, None)
+    return None if name in (UNNAMED, "-") else f"type {name}"
+
+
+def _function(catalog: CatalogFunctions, oid: int) -> str | None:
+    text = catalog.regprocedure_out(oid)
+    return f"function {text}" if "(" in text else None
+
+
+def _operator(catalog: CatalogFunctions, oid: int) -> str | None:
+    text = regoperator_text(oid)
+    return f"operator {text}" if "(" in text else None
+
+
+def _cast(catalog: CatalogFunctions, oid: int) -> str | None:
+    for (source, target), row in pgdata.casts().items():
+        if row.oid == oid:
+            return f"cast from {catalog.format_type(source, None)} to {catalog.format_type(target, None)}"
+    return None
+
+
+def _class(catalog: CatalogFunctions, oid: int) -> str | None:
+    for row in pgdata.opclasses():
+        if row.oid == oid:
+            return f"operator class {row.opcname} for access method {_METHOD_NAMES[row.opcmethod]}"
+    return None
+
+
+def _family(catalog: CatalogFunctions, oid: int) -> str | None:
+    for row in families(catalog.snapshot):
+        if row["oid"] == oid:
+            return f"operator family {row['opfname']} for access method {_METHOD_NAMES[row['opfmethod']]}"
+    return None
+
+
+def _named(word: str, name: str | None) -> str | None:
+    return None if name is None else f"{word} {quote_identifier(name)}"
+
+
+def _schema(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = catalog.snapshot.schema_by_id(oid)
+    return _named("schema", None if found is None else found.name)
+
+
+def _role(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = catalog.snapshot.role_by_id(oid)
+    return _named("role", None if found is None else found.name)
+
+
+def _database(catalog: CatalogFunctions, oid: int) -> str | None:
+    return _named("database", next((d.name for d in catalog.snapshot.databases() if d.id == oid), None))
+
+
+def _extension(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = catalog.snapshot.extensions.get(oid)
+    return _named("extension", None if found is None else found.name)
+
+
+def _language(catalog: CatalogFunctions, oid: int) -> str | None:
+    return _named("language", next((name for known, name, *_ in LANGUAGES if known == oid), None))
+
+
+def _object(catalog: CatalogFunctions, oid: int) -> str | None:
+    found = object_by_id(catalog.snapshot, oid)
+    return (
+        None if found is None else f"{WORDS[type(found)]} {object_name(catalog.snapshot, found, catalog.search_path)}"
+    )
+
+
+def _search_parser(catalog: CatalogFunctions, oid: int) -> str | None:
+    return 'text search parser "default"' if oid == PARSER else None
+
+
+def _search_template(catalog: CatalogFunctions, oid: int) -> str | None:
+    name = next((name for name, known in TEMPLATES.items() if known == oid), None)
+    return None if name is None else f"text search template {name}"
+
+
+_KINDS: Final[dict[str, Callable[[CatalogFunctions, int], str | None]]] = {
+    "pg_attrdef": _default,
+    "pg_authid": _role,
+    "pg_cast": _cast,
+    "pg_class": _relation,
+    "pg_collation": _object,
+    "pg_constraint": _constraint,
+    "pg_database": _database,
+    "pg_extension": _extension,
+    "pg_language": _language,
+    "pg_namespace": _schema,
+    "pg_opclass": _class,
+    "pg_operator": _operator,
+    "pg_opfamily": _family,
+    "pg_policy": _policy,
+    "pg_proc": _function,
+    "pg_rewrite": _rule,
+    "pg_statistic_ext": _object,
+    "pg_trigger": _trigger,
+    "pg_ts_config": _object,
+    "pg_ts_dict": _object,
+    "pg_ts_parser": _search_parser,
+    "pg_ts_template": _search_template,
+    "pg_type": _type,
+}
+
+
+def describe_object(catalog: CatalogFunctions, classid: int, oid: int, part: int) -> str | None:
+    """What pg_describe_object says; None for an object that is not there. Raises: XX000 for no class of objects."""
+    if classid == oid == 0:
+        return None
+    known = catalog.snapshot.relation_by_id(classid)
+    describe = None if known is None else _KINDS.get(known.name)
+    if describe is None:
+        raise QueryError(f"unrecognized object class: {classid}", "XX000")
+    return _column(catalog, oid, part) if part and describe is _relation else describe(catalog, oid)

@@ -1,0 +1,189 @@
+"""has_..._privilege and pg_has_role: what a role may do, as SQL functions ask.
+
+Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_name and its kin).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import QueryError, abridged
+from shardforge.scheduler import sliced
+from shardforge.sql import pgdata
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
+from shardforge.sql.bind.query.from_items import TABLE_OID
+from shardforge.sql.bind.rights import FOR_SUPERUSERS
+from shardforge.sql.bind.scope import Shared
+from shardforge.sql.catalog.descriptors import Role, Table, View
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.privileges import Securable, column_rights, options_of, rights_of
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.types import oids
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+
+Wanted = set[tuple[str, bool]]
+"""(letter, with grant option) of each right of which one is enough."""
+
+_RELATION: Final = {
+    "SELECT": "r",
+    "INSERT": "a",
+    "UPDATE": "w",
+    "DELETE": "d",
+    "TRUNCATE": "D",
+    "REFERENCES": "x",
+    "TRIGGER": "t",
+}
+_COLUMN: Final = {name: _RELATION[name] for name in ("SELECT", "INSERT", "UPDATE", "REFERENCES")}
+_RIGHTS: Final = {
+    "table": _RELATION,
+    "column": _COLUMN,
+    "any_column": _COLUMN,
+    "sequence": {"USAGE": "U", "SELECT": "r", "UPDATE": "w"},
+    "schema": {"CREATE": "C", "USAGE": "U"},
+    "database": {"CREATE": "C", "TEMPORARY": "T", "TEMP": "T", "CONNECT": "c"},
+    "function": {"EXECUTE": "X"},
+    "type": {"USAGE": "U"},
+    "language": {"USAGE": "U"},
+    "tablespace": {"CREATE": "C"},
+}
+
+
+def _listed(text: str) -> Iterator[str]:
+    """The words of a comma-separated list."""
+    return (abridged(sliced.trimmed(part)) for part in sliced.split(text, ","))
+
+
+def _wanted(kind: str, text: str) -> Wanted:
+    """The rights of a comma-separated list. Raises: 22023."""
+    found = set()
+    for part in _listed(text):
+        word = part.upper()
+        name = word.removesuffix(" WITH GRANT OPTION")
+        if (kind, name) == ("table", "RULE"):  # nobody has this right of old releases, but tools still ask
+            continue
+        letter = _RIGHTS[kind].get(name)
+        if letter is None:
+            raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
+        found.add((letter, name != word))
+    return found
+
+
+def _role(known: CatalogFunctions, given: str | int) -> Role | None:
+    """The role that is asked about; None: only what everybody may counts. Raises: 42704."""
+    if isinstance(given, int):
+        return known.snapshot.role_by_id(given)
+    if given == "public":
+        return None
+    role = known.snapshot.role_named(given)
+    if role is None:
+        raise QueryError(f'role "{given}" does not exist', "42704")
+    return role
+
+
+def has_privilege(
+    known: CatalogFunctions, kind: str, role: str | int, given: str | int, column: str | int | None, text: str
+) -> bool | None:
+    """Whether a role has one of the rights on an object; None when there is no such object."""
+    wanted = _wanted(kind, text)
+    who = _role(known, role)
+    superuser = who is not None and who.superuser and bool(wanted)
+    if kind in ("language", "tablespace"):
+        return superuser or kind == "language"
+    found = _object(known, kind, given)
+    if found is None:
+        return None
+    if isinstance(found, VirtualTable):
+        return superuser or (("r", False) in wanted and found.name not in FOR_SUPERUSERS)
+    if isinstance(found, bool):
+        return superuser or any(not option for _, option in wanted)
+    roles = frozenset[int]() if who is None else memberships(known.snapshot, who, inherited=True)
+    attnums = _columns(found, kind, column)
+    if attnums is None:
+        return None
+    return superuser or _has(found, roles, wanted, attnums)
+
+
+def _has(found: Securable, roles: frozenset[int], wanted: Wanted, attnums: Iterable[int]) -> bool:
+    rights, options = rights_of(found, roles), options_of(found, roles)
+    if any(letter in (options if option else rights) for letter, option in wanted):
+        return True
+    if not isinstance(found, (Table, View)):
+        return False
+    for attnum in attnums:
+        listed = found.column_acls.get(attnum, ())
+        on_column, given = column_rights(found, attnum, roles), options_of(found, roles, listed)
+        if any(letter in (given if option else on_column) for letter, option in wanted):
+            return True
+    return False
+
+
+def _columns(found: Securable, kind: str, column: str | int | None) -> Iterable[int] | None:
+    """The columns whose own rights count as well; None when there is no such column."""
+    if not isinstance(found, (Table, View)) or kind not in ("column", "any_column"):
+        return ()
+    live = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
+    if kind == "any_column":
+        return live.values()
+    if isinstance(column, int):
+        return (column,) if column in live.values() else None
+    if column in SYSTEM_COLUMNS:
+        return (TABLE_OID,) if column == "tableoid" else ()
+    if any(c.dropped and c.name == column for c in found.columns):
+        return None
+    if column not in live:
+        raise QueryError(f'column "{column}" of relation "{found.name}" does not exist', "42703")
+    return (live[column],)
+
+
+def _object(known: CatalogFunctions, kind: str, given: str | int) -> Securable | VirtualTable | bool | None:
+    """The object; True: one that everybody may use. Raises what there is to say of a name that means nothing."""
+    catalog = known.snapshot
+    if kind in ("table", "column", "any_column", "sequence"):
+        relation = catalog.relation_by_id(known.regclass_in(given) if isinstance(given, str) else given)
+        if kind == "sequence" and relation is not None and not isinstance(relation, SequenceDescriptor):
+            raise QueryError(f'"{relation.name}" is not a sequence', "42809")
+        if relation is None or isinstance(relation, (Table, View, SequenceDescriptor, VirtualTable)):
+            return relation
+        return True  # an index, on which there are no rights
+    if kind == "schema":
+        return catalog.schema_by_id(known.regnamespace_in(known.quoted(given)) if isinstance(given, str) else given)
+    if kind == "database":
+        named = next((d for d in catalog.databases() if given in (d.id, d.name)), None)
+        if named is None and isinstance(given, str):
+            raise QueryError(f'database "{given}" does not exist', "3D000")
+        return named
+    if kind == "type":
+        oid = known.regtype_in(given) if isinstance(given, str) else given
+        return catalog.type_by_id(oid) or True
+    if isinstance(given, str):
+        environment = BindEnvironment(catalog=catalog, search_path=known.search_path)
+        given = lookup_reg_literal(Shared(environment), oids.REGPROCEDURE, given)
+    oid = int(given)
+    routine = catalog.routines.get(oid)
+    return (pgdata.proc_by_oid(oid) is not None or None) if routine is None else routine.routine
+
+
+def has_role(known: CatalogFunctions, role: str | int, other: str | int, text: str) -> bool | None:
+    """pg_has_role."""
+    who, wanted = _role(known, role), _role(known, other)
+    if wanted is None:
+        return None
+    found = False
+    for part in _listed(text):
+        word = part.upper()
+        name, _, option = word.partition(" WITH ")
+        if name not in ("MEMBER", "USAGE") or option not in ("", "GRANT OPTION", "ADMIN OPTION"):
+            raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
+        if who is None:
+            continue
+        if option:
+            found |= who.superuser or wanted.id in who.admin_of
+        else:
+            found |= who.superuser or wanted.id in memberships(known.snapshot, who, inherited=name == "USAGE")
+    return found

@@ -1,0 +1,1 @@
+"""Prepared statements, and the plans that sessions share."""

@@ -1,0 +1,88 @@
+"""What a prepared statement is. It is bound to one catalog version and one set of binding settings; a session that has
+moved on prepares again from the text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge.scheduler.yielding import Burial, bury
+from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.execute import Executable
+from shardforge.sql.parse import Statement, parse
+from shardforge.sql.session.transaction.table_locks import TableUse
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.commands.rules import Step
+
+PLAN_WEIGHT: Final = 100
+"""The end of a short statement's plan takes as long as that of so many rows."""
+
+
+@dataclass(slots=True)
+class Prepared:
+    """A statement ready to run. `kind` is the lower-case statement kind, such as 'select' or 'createstmt'."""
+
+    statement: Statement
+    kind: str
+    parameter_types: tuple[int, ...]
+    columns: tuple[OutputColumn, ...] | None
+    executable: Executable | None
+    catalog_version: int
+    binding: tuple[Any, ...]
+    declared_types: tuple[int, ...] = ()
+    by_sql: bool = False
+    """Made by PREPARE rather than by the protocol."""
+    locks: tuple[TableUse, ...] = ()
+    """The tables to lock before it runs."""
+    constants: tuple[Any, ...] | None = None
+    """The values of the literals that were lifted out of the text: what the executable runs with."""
+    variables: Variables | None = None
+    """Of the routine that it is a part of."""
+    needs: tuple[Need, ...] = ()
+    """The rights that it takes."""
+    parameter_domains: Mapping[int, int] = field(default_factory=dict)
+    """See `BindEnvironment`."""
+    steps: tuple[Step, ...] | None = None
+    """Where rules hold for it: the statements that are carried out, perhaps none."""
+    burial: Burial | None = None
+    """Of the executable, where the text is long."""
+
+    @property
+    def node(self) -> dict[str, Any]:
+        """The parser's tree: one key, the node's name."""
+        return self.statement.node
+
+    @property
+    def described_types(self) -> tuple[int, ...]:
+        """The parameters' types as clients are told them: domains by their own names."""
+        return tuple(self.parameter_domains.get(n, oid) for n, oid in enumerate(self.parameter_types))
+
+    @property
+    def text(self) -> str:
+        """The statement's text."""
+        return self.statement.text
+
+    @property
+    def tag(self) -> str:
+        """The word of the command tag."""
+        return "INSERT 0" if self.kind == "insert" else self.kind.upper()
+
+    @property
+    def shape(self) -> list[tuple[str, int]]:
+        """Names and types of the result columns."""
+        return [(column.name, column.type) for column in self.columns or ()]
+
+    def parsed(self) -> Statement:
+        """The statement with its whole tree, which one with lifted constants does not keep."""
+        return self.statement if self.constants is None else parse(self.text)[0]
+
+
+def release_all(statements: dict[str, Prepared]) -> None:
+    """Forget named statements. Many are freed little by little."""
+    bury(list(statements.values()), PLAN_WEIGHT)
+    statements.clear()

@@ -1,0 +1,44 @@
+"""Which of a session's statements go into the node's plan cache, and in which form."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import QueryError
+from shardforge.sql.parse import Statement
+from shardforge.sql.session.commands import dispatch
+from shardforge.sql.session.instance import SHARED_TEXT_MAX
+from shardforge.sql.session.plan_cache import parameterize
+from shardforge.sql.session.plan_cache.prepared import Prepared
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+_UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
+"""A schema, column, object, function or table does not exist."""
+
+
+def prepare_shared(session: Session, text: str, statement: Statement, declared_types: Sequence[int] = ()) -> Prepared:
+    """The parsed statement of `text`, ready to run, and in the plan cache where it can be shared."""
+    try:
+        return _shared(session, text, statement, declared_types)
+    except QueryError as error:
+        if session.past is not None and error.sqlstate in _UNDEFINED:
+            session.past.check_names()
+        raise
+
+
+def _shared(session: Session, text: str, statement: Statement, declared_types: Sequence[int]) -> Prepared:
+    if session.overlay is not None or len(text) > SHARED_TEXT_MAX:
+        return session.prepare_parsed(statement, declared_types)
+    plans, where = session.instance.plans, session.where()
+    if not declared_types:
+        prepared = parameterize.prepare(plans, statement, where, session.catalog, session.settings, session.search_path)
+        if prepared is not None:
+            session.instance.telemetry.plan_cache_misses_total += 1
+            return prepared
+    prepared = session.prepare_parsed(statement, declared_types)
+    if prepared.executable is not None or prepared.steps is not None or dispatch.is_plain(prepared):
+        plans.put((text, tuple(declared_types), where), prepared)
+    return prepared

@@ -1,0 +1,1 @@
+"""Run-time parameters and the session's roles."""

@@ -1,0 +1,385 @@
+"""The run-time parameters a session knows (PostgreSQL chapter 20), as one table.
+
+A parameter is accepted only with values that mean here what they mean in PostgreSQL; parameters that PostgreSQL
+has and that cannot change an answer (planner and maintenance hints) are accepted and kept. Anything else is 42704
+or 22023.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.scheduler import sliced
+from shardforge.sql import pgdata
+from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
+from shardforge.sql.routines.extra_checks import checks_in
+from shardforge.sql.session.settings import ignored_parameters
+from shardforge.sql.session.settings.parameter_types import NoSwitchError, switch, typed_value
+from shardforge.sql.session.settings.search_path import names_in
+from shardforge.sql.types.datetime.interval_text import parse_interval
+from shardforge.sql.types.datetime.timezone import interval_zone_name, timezone_setting
+from shardforge.sql.types.encodings import convertible, encoding_named
+from shardforge.sql.types.textsearch_names import CONFIGURATIONS
+from shardforge.sql.types.tokens import TokenPattern
+
+_TIME_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """One parameter: `normalize` returns the text to keep, or raises ValueError."""
+
+    name: str
+    default: str
+    normalize: Callable[[str], str]
+    reported: bool = False
+    """Sent to the client as ParameterStatus whenever it changes."""
+    read_only: bool = False
+
+
+def _text_search(value: str) -> str:
+    """The name of a configuration, with its schema if PostgreSQL has it: no catalog is at hand to look for others."""
+    bare = value.strip().lower().removeprefix("pg_catalog.")
+    return f"pg_catalog.{bare}" if bare in CONFIGURATIONS else value
+
+
+def _any(value: str) -> str:
+    return value
+
+
+def _extra_checks(value: str) -> str:
+    checks_in(value)
+    return value
+
+
+def _search_path(value: str) -> str:
+    deque(names_in(value), maxlen=0)
+    return value
+
+
+def _typed(name: str) -> Callable[[str], str]:
+    """Values are checked by the type, unit and bounds that the parameter has in PostgreSQL."""
+    return lambda value: typed_value(pgdata.settings()[name], value)
+
+
+def _like_postgresql(name: str, default: str) -> Parameter:
+    return Parameter(name, default, _typed(name))
+
+
+def milliseconds(value: str) -> int:
+    """Milliseconds of a kept time value such as "30s"."""
+    match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value)
+    assert match is not None, "normalized when it was set"
+    return int(match[1]) * _TIME_UNITS_MS[match[2] or "ms"]
+
+
+def _one_of(*options: str) -> Callable[[str], str]:
+    def normalize(value: str) -> str:
+        for option in options:
+            if option.lower() == value.lower():
+                return option
+        raise ValueError
+
+    return normalize
+
+
+def _only_off(value: str) -> str:
+    """A switch that cannot be turned on here."""
+    if switch(value) != "off":
+        raise ValueError
+    return "off"
+
+
+def _with_oids(value: str) -> str:
+    """Dumps of PostgreSQL 11 and older turn it off."""
+    if switch(value) != "off":
+        raise unsupported("a table declared WITH OIDS")
+    return "off"
+
+
+def _no_timeout(value: str) -> str:
+    """Dumps of PostgreSQL 17 and newer turn it off."""
+    if _typed("statement_timeout")(value) != "0":
+        raise unsupported("a transaction_timeout other than 0")
+    return "0"
+
+
+def _integer(low: int, high: int) -> Callable[[str], str]:
+    def normalize(value: str) -> str:
+        number = int(value)
+        if not low <= number <= high:
+            raise ValueError
+        return str(number)
+
+    return normalize
+
+
+_INTERVAL = re.compile(r"interval\s*'([^']*)'", re.IGNORECASE)
+
+
+def _time_zone(value: str) -> str:
+    if not value.lower().startswith("interval"):
+        return timezone_setting(value)
+    match = _INTERVAL.fullmatch(value)
+    if match is None:
+        raise ValueError
+    offset = parse_interval(match[1])
+    return interval_zone_name(value, offset.months, offset.days, offset.micros)
+
+
+_STYLES = (("iso", "ISO"), ("sql", "SQL"), ("postgres", "Postgres"), ("german", "German"))
+_ORDERS = (("ymd", "YMD"), ("dmy", "DMY"), ("euro", "DMY"), ("mdy", "MDY"), ("us", "MDY"), ("noneuro", "MDY"))
+
+
+def _no_date_style(value: str, detail: str) -> QueryError:
+    return QueryError(f'invalid value for parameter "DateStyle": "{abridged(value)}"', "22023", detail=detail)
+
+
+def date_style(value: str, current: str) -> str:
+    """What SET DateStyle = `value` makes of the current one: a style, an order of day and month, or both."""
+    styles: set[str] = set()
+    orders: set[str] = set()
+    for word in (abridged(sliced.trimmed(part)).lower() for part in sliced.split(value, ",")):
+        if word == "default":
+            word_style, word_order = "ISO", "MDY"
+        else:
+            exact = word if word in ("iso", "sql", "german", "ymd", "dmy", "mdy", "us") else ""
+            known = exact or next((stem for stem in ("postgres", "euro", "noneuro") if word.startswith(stem)), "")
+            word_style, word_order = dict(_STYLES).get(known, ""), dict(_ORDERS).get(known, "")
+            if not known:
+                raise _no_date_style(value, f'Unrecognized key word: "{word}".')
+        styles.update(filter(None, [word_style]))
+        orders.update(filter(None, [word_order]))
+    if len(styles) > 1 or len(orders) > 1:
+        raise _no_date_style(value, 'Conflicting "datestyle" specifications.')
+    style, order = current.split(", ")
+    return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
+
+
+def _encoding(value: str) -> str:
+    found = encoding_named(value)
+    if found is None:
+        raise ValueError
+    if not convertible(found):
+        raise QueryError(
+            f'invalid value for parameter "client_encoding": "{value}"',
+            "22023",
+            detail=f"Conversion between {found} and UTF8 is not supported.",
+        )
+    return found
+
+
+def _past(value: str) -> str:
+    text = value.strip()
+    if text.startswith("-"):
+        try:
+            span = parse_interval(text)
+        except QueryError as error:
+            raise ValueError(text) from error
+        if timestamp_pl_interval(0, span) >= 0:
+            raise ValueError(text)
+    elif text and not re.match(r"\d{4,}-\d", text):
+        raise ValueError(text)  # 'now' and its kin mean something else each time
+    return text
+
+
+COMMIT_KEY_LENGTH_MAX = 255
+
+
+def _commit_key(value: str) -> str:
+    if len(value) > COMMIT_KEY_LENGTH_MAX or not value.isprintable():
+        raise ValueError
+    return value
+
+
+_ISOLATION = _one_of("read committed", "repeatable read", "serializable", "read uncommitted")
+
+_TABLE = [
+    Parameter("allow_system_table_mods", "off", _only_off),
+    Parameter("application_name", "", _any, reported=True),
+    Parameter("array_nulls", "on", _one_of("on")),
+    Parameter("backslash_quote", "safe_encoding", _one_of("safe_encoding")),
+    Parameter("bytea_output", "hex", _one_of("hex", "escape")),
+    Parameter("check_function_bodies", "on", switch),
+    Parameter("client_encoding", "UTF8", _encoding, reported=True),
+    Parameter(
+        "client_min_messages",
+        "notice",
+        _one_of("debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning", "error"),
+    ),
+    Parameter("DateStyle", "ISO, MDY", lambda value: date_style(value, "ISO, MDY"), reported=True),
+    _like_postgresql("deadlock_timeout", "1s"),
+    Parameter("default_table_access_method", "heap", _one_of("heap")),
+    Parameter("default_tablespace", "", _any),
+    Parameter("default_text_search_config", "pg_catalog.english", _text_search),
+    Parameter("default_toast_compression", "pglz", _one_of("pglz", "lz4")),
+    Parameter("default_transaction_deferrable", "off", switch),
+    Parameter("default_transaction_isolation", "read committed", _ISOLATION),
+    Parameter("default_transaction_read_only", "off", switch, reported=True),
+    Parameter("default_with_oids", "off", _with_oids),
+    Parameter("escape_string_warning", "on", switch),
+    Parameter("exit_on_error", "off", _only_off),
+    _like_postgresql("extra_float_digits", "1"),
+    Parameter("hot_standby", "on", switch, read_only=True),
+    _like_postgresql("idle_in_transaction_session_timeout", "0"),
+    _like_postgresql("idle_session_timeout", "0"),
+    Parameter("ignore_checksum_failure", "off", _only_off),
+    Parameter("in_hot_standby", "off", switch, reported=True, read_only=True),
+    Parameter("integer_datetimes", "on", switch, reported=True, read_only=True),
+    Parameter(
+        "IntervalStyle",
+        "postgres",
+        _one_of("postgres", "postgres_verbose", "sql_standard", "iso_8601"),
+        reported=True,
+    ),
+    Parameter("is_superuser", "on", switch, reported=True, read_only=True),
+    Parameter("lc_collate", "C", _any, read_only=True),
+    Parameter("lc_ctype", "C", _any, read_only=True),
+    Parameter("lc_messages", "C", _one_of("C")),
+    Parameter("lc_monetary", "C", _one_of("C")),
+    Parameter("lc_numeric", "C", _one_of("C")),
+    Parameter("lc_time", "C", _one_of("C")),
+    _like_postgresql("lock_timeout", "0"),
+    Parameter("log_level", "info", _one_of("debug", "info", "warning", "error")),
+    _like_postgresql("maintenance_work_mem", "64MB"),
+    Parameter("max_connections", "100", _any, read_only=True),
+    Parameter("max_identifier_length", "63", _any, read_only=True),
+    Parameter("max_index_keys", "32", _any, read_only=True),
+    Parameter("max_prepared_transactions", "0", _any, read_only=True),
+    Parameter("password_encryption", "scram-sha-256", _one_of("scram-sha-256", "md5")),
+    Parameter("quote_all_identifiers", "off", _only_off),
+    Parameter("role", "none", _any),
+    Parameter("row_security", "on", switch),
+    Parameter("search_path", '"$user", public', _search_path),
+    Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
+    Parameter("server_version", "15.0 (ShardForge)", _any, reported=True, read_only=True),
+    Parameter("server_version_num", "150000", _any, read_only=True),
+    Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
+    Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
+    Parameter("shardforge.as_of_system_time", "", _past),
+    Parameter("plpgsql.check_asserts", "on", switch),
+    Parameter("plpgsql.extra_errors", "none", _extra_checks),
+    Parameter("plpgsql.extra_warnings", "none", _extra_checks),
+    Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
+    Parameter("shardforge.columnar", "on", switch),
+    Parameter("shardforge.commit_key", "", _commit_key),
+    Parameter("shardforge.skip_damaged", "off", switch),
+    Parameter("shardforge.consistency_level", "strong", _one_of("strong", "bounded", "eventual")),
+    Parameter("shared_buffers", "128MB", _any, read_only=True),
+    Parameter("ssl", "off", switch, read_only=True),
+    Parameter("standard_conforming_strings", "on", switch, reported=True),
+    _like_postgresql("statement_timeout", "0"),
+    Parameter("synchronize_seqscans", "on", switch),
+    _like_postgresql("synchronous_commit", "on"),
+    Parameter("tcp_keepalives_count", "0", _integer(0, 127)),
+    Parameter("tcp_keepalives_idle", "0", _integer(0, 32767)),
+    Parameter("tcp_keepalives_interval", "0", _integer(0, 32767)),
+    Parameter("tcp_user_timeout", "0", _integer(0, 2**31 - 1)),
+    Parameter("TimeZone", "UTC", _time_zone, reported=True),
+    Parameter("timezone_abbreviations", "Default", _one_of("Default")),
+    Parameter("transaction_deferrable", "off", switch),
+    Parameter("transaction_isolation", "read committed", _ISOLATION),
+    Parameter("transaction_read_only", "off", switch),
+    Parameter("transaction_timeout", "0", _no_timeout),
+    Parameter("transform_null_equals", "off", _only_off),
+    Parameter("wal_level", "replica", _any, read_only=True),
+    _like_postgresql("work_mem", "4MB"),
+    Parameter("xmlbinary", "base64", _one_of("base64", "hex")),
+    Parameter("xmloption", "content", _one_of("content", "document")),
+    Parameter("zero_damaged_pages", "off", _only_off),
+]
+
+PARAMETERS: dict[str, Parameter] = {p.name.lower(): p for p in _TABLE}
+PARAMETERS.update({name: _like_postgresql(name, default) for name, default in ignored_parameters.DEFAULTS.items()})
+
+REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lambda p: p.name))
+
+
+def parameter(name: str) -> Parameter:
+    """The parameter called `name` in any case; 42704 when there is none."""
+    name = abridged(name)
+    found = PARAMETERS.get(name.lower())
+    if found is None:
+        raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
+    return found
+
+
+_RUNS = [TokenPattern(run) for run in (r"(\s)\s+", r"(?<!0)(0{400})0+", r"(?<!\d)(\d{800})\d+")]
+"""Blanks and digits of which the first ones decide what a value means."""
+
+
+def _shortened(value: str) -> str:
+    """A long value as a short one that means the same, as it is read in one turn."""
+    for run in _RUNS:
+        value = run.sub(lambda found: found[1], value)
+    return abridged(value)
+
+
+def normalized(name: str, value: str, current: str | None = None) -> str:
+    """`value` as it is kept for parameter `name`; 22023 when it cannot be, 55P02 when it is read only.
+
+    `current` is what it was until now: a new DateStyle may leave a part of it.
+    """
+    found = parameter(name)
+    if found.read_only:
+        raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
+    if found.name == "DateStyle" and current is not None:
+        return date_style(value, current)
+    return _checked(found, value)
+
+
+def _checked(found: Parameter, value: str) -> str:
+    is_text = found.normalize in (_any, _search_path) or found.name == "DateStyle"
+    if len(value) > sliced.SMALL and not is_text:
+        value = _shortened(value)
+    try:
+        return found.normalize(value)
+    except NoSwitchError:
+        raise QueryError(f'parameter "{found.name}" requires a Boolean value', "22023") from None
+    except (ValueError, OverflowError):
+        raise QueryError(f'invalid value for parameter "{found.name}": "{value}"', "22023") from None
+
+
+_WORD = r"[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*"
+_CUSTOM_NAME = TokenPattern(rf"{_WORD}(?:\.{_WORD})+\Z")
+RESERVED_PREFIX = "shardforge."
+
+
+def check_custom_name(name: str) -> None:
+    """Raises: 42602 unless an application may have a parameter of this dotted name."""
+    if name.startswith(RESERVED_PREFIX):
+        detail = f'"{RESERVED_PREFIX[:-1]}" is a reserved prefix.'
+    elif _CUSTOM_NAME.match(name) is None:
+        detail = "Custom parameter names must be two or more simple identifiers separated by dots."
+    else:
+        return
+    raise QueryError(f'invalid configuration parameter name "{abridged(name)}"', "42602", detail=detail)
+
+
+def check_stored(name: str, value: str) -> None:
+    """Check a value that a role, database or function is to keep. Raises: 42704, 42602, 22023.
+
+    What only PostgreSQL can set is let through, so that its dumps can be restored.
+    """
+    row = pgdata.settings().get(name)
+    if row is not None and name not in ("timezone", "datestyle"):
+        _checked(Parameter(row.name, "", _any if row.vartype == "string" else _typed(name)), value)
+    elif name in PARAMETERS or "." not in name:
+        if name != "transaction_timeout":
+            _checked(parameter(name), value)
+    else:
+        check_custom_name(name)
+
+
+def usable(stored: Mapping[str, str]) -> dict[str, str]:
+    """The values of a role or database as a session keeps them. One that SET would refuse must not stop a login."""
+    kept = {}
+    for name, value in stored.items():
+        with suppress(QueryError):
+            kept[name] = normalized(name, value) if name.lower() in PARAMETERS else value
+    return kept

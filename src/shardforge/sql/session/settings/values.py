@@ -1,0 +1,352 @@
+"""A session's settings: current values, SET and SET LOCAL, and their undoing when a transaction ends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.relations import Setting
+from shardforge.sql.ddl.session_defaults import SUPERUSERS
+from shardforge.sql.session.settings.parameter_types import without_unit
+from shardforge.sql.session.settings.parameters import (
+    PARAMETERS,
+    check_custom_name,
+    check_stored,
+    milliseconds,
+    normalized,
+    parameter,
+)
+from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
+from shardforge.txn.coordinator import Isolation
+
+if TYPE_CHECKING:
+    from shardforge.sql.catalog.descriptors import Role
+    from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
+COMMIT_KEY = "shardforge.commit_key"
+LEVEL = "shardforge.consistency_level"
+
+
+class Settings:
+    """Values by lower-case name; the hot ones are attributes, kept in step.
+
+    `binding` names the values that binding depends on, for the keys of cached plans.
+    """
+
+    def __init__(self, defaults: Mapping[str, str] | None = None) -> None:
+        self._session = {name: p.default for name, p in PARAMETERS.items()}
+        self._session.update({name.lower(): value for name, value in (defaults or {}).items()})
+        self._reset = dict(self._session)
+        self._current = dict(self._session)
+        self._undo: list[tuple[str, str | None, str | None]] = []
+        self._noted: set[str] = set()
+        """The names that `_undo` has behind the last mark."""
+        self.catalog_now: Callable[[], Any] | None = None
+        """Gives the session's CatalogFunctions."""
+        self.transaction_us: int | None = None
+        """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
+        self.follows = False
+        """Whether the session reads on a follower, which can neither write nor read strongly."""
+        self.identities = Identities()
+        self.definer: Role | None = None
+        """The owner of the SECURITY DEFINER function, or materialized view, that runs."""
+        self.version = 0
+        self._defaults_version = -1
+        """Grows with every change."""
+        self.restricted = False
+        """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
+        self.changed: set[str] = set()
+        """Names changed since the connection last reported them."""
+        self._refresh()
+
+    @property
+    def catalog(self) -> Any:
+        """The session's CatalogFunctions as of now: names of objects and labels of enums are read and written by it."""
+        return None if self.catalog_now is None else self.catalog_now()
+
+    def _refresh(self) -> None:
+        current = self._current
+        self.version += 1
+        self.isolation = current["transaction_isolation"]
+        self.isolation_level = Isolation("read committed" if self.isolation == "read uncommitted" else self.isolation)
+        """The isolation of the transaction that begins now."""
+        self.as_of = current["shardforge.as_of_system_time"]
+        self.sees_newest = self.isolation == "read committed" and not self.as_of
+        """Whether a statement alone in its transaction may read what is newest, without a snapshot."""
+        self.commit_key = current[COMMIT_KEY]
+        self.modes = (self.isolation, self.as_of)
+        """What a transaction keeps from its first query on."""
+        self.reads_only = bool(self.as_of) or current["transaction_read_only"] == "on"
+        self.timezone = current["timezone"]
+        self.datestyle = current["datestyle"]
+        self.intervalstyle = current["intervalstyle"]
+        self.bytea_output = current["bytea_output"]
+        self.client_encoding = current["client_encoding"]
+        self.extra_float_digits = int(current["extra_float_digits"])
+        self.statement_timeout_ms = milliseconds(current["statement_timeout"])
+        self.backslashes_escape = current["standard_conforming_strings"] == "off"
+        self.columnar = current["shardforge.columnar"] == "on"
+        self.skip_damaged = current["shardforge.skip_damaged"] == "on"
+        self.lock_timeout_ms = milliseconds(current["lock_timeout"])
+        self.idle_in_transaction_timeout_ms = milliseconds(current["idle_in_transaction_session_timeout"])
+        self.idle_timeout_ms = milliseconds(current["idle_session_timeout"])
+        self.replica = current["session_replication_role"] == "replica"
+        """Whether triggers and foreign keys are those of a replica: most do nothing there."""
+        self.search_path = current["search_path"]
+        role, self.session_user = current[ROLE], current[SESSION]
+        self.user = self.session_user if role == NO_ROLE else role
+        """Whose rights count."""
+        if self.definer is not None:
+            self.user = self.definer.name
+        self.binding = (
+            self.timezone,
+            self.datestyle,
+            self.intervalstyle,
+            self.search_path,
+            self.user,
+            self.replica,
+            current["row_security"],
+            current["xmloption"],
+        )
+        """What the meaning of a statement's text depends on: part of the key of cached plans."""
+
+    def show(self, name: str) -> str:
+        """The current value; 42704 for an unknown name."""
+        value = self._current.get(_lowered(name))
+        if value is None:
+            parameter(name)
+            raise AssertionError("a known parameter has a value")
+        return value
+
+    def get(self, name: str) -> str | None:
+        """The current value, or None for an unknown name."""
+        return self._current.get(_lowered(name))
+
+    def values(self) -> dict[str, str]:
+        """The current value of every parameter."""
+        return dict(self._current)
+
+    def pending(self) -> dict[str, tuple[str | None, str | None]]:
+        """What the transaction has set: by name, the value after a rollback and the value after a commit."""
+        return {name: (before, self._session.get(name)) for name, _, before in reversed(self._undo)}
+
+    def mirror(self, changed: Mapping[str, str | None]) -> None:
+        """Take over what has changed on the node that holds the session; None for a name that is no more."""
+        for values in (self._session, self._reset, self._current):
+            for name, value in changed.items():
+                _restore(values, name, value)
+        self._refresh()
+
+    def resume(self, values: Mapping[str, str]) -> None:
+        """Go on with what a session had at a leader that was lost."""
+        self._session.update(values)
+        self._current.update(values)
+        self._refresh()
+
+    def all(self) -> list[Setting]:
+        """Every parameter, by name."""
+        return [self._described(name) for name in sorted(self._current)]
+
+    def _described(self, name: str) -> Setting:
+        known, row = PARAMETERS.get(name), pgdata.settings().get(name)
+        values = [self._current[name], "" if known is None else known.default, self._reset.get(name, "")]
+        now, default, reset = values if row is None else [without_unit(row, value) for value in values]
+        if known is None:
+            return Setting(name, values[0], now, default, reset, False, row)
+        return Setting(known.name, values[0], now, default, reset, known.read_only, row)
+
+    def set(self, name: str, value: str, *, local: bool = False) -> None:
+        """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefix."""
+        name = _lowered(name)
+        if name in IDENTITY:
+            self._become(name, value, local=local)
+            return
+        self._define(name)
+        if name in SUPERUSERS and not self._is_superuser:
+            raise QueryError(f'permission denied to set parameter "{name}"', "42501")
+        if name == COMMIT_KEY and value and not local:
+            raise QueryError(
+                f'parameter "{COMMIT_KEY}" can only be set for one transaction',
+                "55P02",
+                hint="Use SET LOCAL.",
+            )
+        if name == "default_text_search_config" and self.catalog is not None:
+            kept = self.catalog.configuration_setting(value)
+        else:
+            kept = normalized(name, value, self._current.get(name)) if name in PARAMETERS or "." not in name else value
+        if self.follows:
+            _check_follower(name, kept)
+        self._put(name, kept, local=local)
+
+    def _define(self, name: str) -> None:
+        """Let an application's own parameter exist from its first use on, whatever becomes of the transaction."""
+        if name not in self._session and "." in name:
+            check_custom_name(name)
+            self._session[name] = self._current[name] = ""
+
+    def check_stored(self, name: str, value: str) -> None:
+        """See `parameters.check_stored`."""
+        check_stored(_lowered(name), value)
+
+    @property
+    def _is_superuser(self) -> bool:
+        return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
+
+    def _become(self, name: str, value: str, *, local: bool) -> None:
+        """SET ROLE and SET SESSION AUTHORIZATION."""
+        if self.definer is not None:
+            raise QueryError(f'cannot set parameter "{name}" within security-definer function', "42501")
+        if self.catalog is None:
+            raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
+        login, session_user = self._reset[SESSION], self.session_user
+        catalog = self.catalog.snapshot
+        made = self.identities.changed(catalog, name, value, login=login, session_user=session_user)
+        for key, kept in made.items():
+            self._put(key, kept, local=local)
+
+    @contextmanager
+    def acting_as(self, definer: Role | None) -> Iterator[None]:
+        """Let the owner of what runs be the current user meanwhile; None: whoever it is."""
+        before = self.definer
+        try:
+            self.definer = definer or before
+            self._refresh()
+            yield
+        finally:
+            self.definer = before
+            self._refresh()
+
+    @contextmanager
+    def for_call(self, clauses: tuple[tuple[str, str], ...]) -> Iterator[None]:
+        """Let a function's SET clauses hold meanwhile. What its body sets without LOCAL stays, as do other names."""
+        names = {_lowered(name) for name, _ in clauses}
+        names |= {*IDENTITY, "is_superuser"} if names & set(IDENTITY) else set()
+        for name in names:
+            self._define(name)
+        before = [(name, self._session[name], self._current[name]) for name in sorted(names) if name in self._session]
+        try:
+            for name, value in clauses:
+                self.set(name, value, local=True)
+            yield
+        finally:
+            for name, session, current in before:
+                kept = current if self._session[name] == session else self._session[name]
+                self._put(name, kept, local=True, refreshed=False)
+            self._refresh()
+
+    def acting_role(self, catalog: CatalogSnapshot) -> Role:
+        """The current user as a catalog knows it, without any rights once it has gone."""
+        if self.definer is not None:
+            return catalog.role_by_id(self.definer.id) or self.definer
+        return self.identities.role(catalog, self.user)
+
+    def reset(self, name: str) -> None:
+        """RESET one parameter."""
+        name = _lowered(name)
+        if name in IDENTITY:
+            self._become(name, self._reset[name], local=False)
+            return
+        if "." not in name:
+            parameter(name)
+        self._define(name)
+        self._put(name, self._reset.get(name, ""), local=False)
+
+    def reset_all(self) -> None:
+        """RESET ALL."""
+        for name in list(self._current):
+            known = PARAMETERS.get(name)
+            if name not in IDENTITY and (known is None or not known.read_only):
+                self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
+        self._refresh()
+
+    def force(self, name: str, value: str) -> None:
+        """Set what only the server may (for instance session_authorization), outside any transaction."""
+        name = _lowered(name)
+        self._session[name] = self._current[name] = self._reset[name] = value
+        self.changed.add(name)
+        self._refresh()
+
+    def adopt_transaction_defaults(self, *, reads_only: bool) -> None:
+        """Let the next transaction have the session's defaults, if a setting has changed since it had them."""
+        if self.version == self._defaults_version:
+            return
+        for name in ("isolation", "read_only", "deferrable"):
+            default = "on" if name == "read_only" and reads_only else self.show(f"default_transaction_{name}")
+            if self.show(f"transaction_{name}") != default:
+                self.force(f"transaction_{name}", default)
+        self._defaults_version = self.version
+
+    def _put(self, name: str, value: str, *, local: bool, refreshed: bool = True) -> None:
+        if name not in self._noted:  # a trigger may set it for each of a million rows
+            self._noted.add(name)
+            self._undo.append((name, self._session.get(name), self._current.get(name)))
+        self._current[name] = value
+        if not local:
+            self._session[name] = value
+        self.changed.add(name)
+        if refreshed:
+            self._refresh()
+
+    def mark(self) -> int:
+        """A point to roll back to: a savepoint's, or the transaction's start (0)."""
+        self._noted.clear()
+        return len(self._undo)
+
+    def rollback_to(self, mark: int) -> None:
+        """Undo every SET since `mark`."""
+        self._noted.clear()
+        while len(self._undo) > mark:
+            name, session, current = self._undo.pop()
+            _restore(self._session, name, session)
+            _restore(self._current, name, current)
+            self.changed.add(name)
+        self._refresh()
+
+    def end_transaction(self, *, committed: bool) -> None:
+        """Keep (or undo) the transaction's SETs; SET LOCAL never outlives it."""
+        if not self._undo:
+            return
+        if not committed:
+            self.rollback_to(0)
+            return
+        for name, _, _ in self._undo:
+            session = self._session.get(name)
+            if self._current.get(name) != session:
+                _restore(self._current, name, session)
+                self.changed.add(name)
+        self._undo.clear()
+        self._noted.clear()
+        self._refresh()
+
+
+def _lowered(name: str) -> str:
+    """The name of an application's own parameter may have any length."""
+    return name.lower() if len(name) <= sliced.STRETCH else sliced.changed(name, str.lower)
+
+
+def _check_follower(name: str, value: str) -> None:
+    """0A000 for what a follower cannot do."""
+    if name == LEVEL and value == "strong":
+        raise QueryError(
+            "a session on a follower cannot read strongly",
+            "0A000",
+            hint=f"Connect without {LEVEL}: the connection is then served by the node that leads.",
+        )
+    if name == "transaction_read_only" and value == "off":
+        raise QueryError(
+            "cannot set transaction read-write mode during recovery",
+            "0A000",
+            detail="This session reads on a follower.",
+            hint=f"Connect without {LEVEL} to write.",
+        )
+
+
+def _restore(values: dict[str, str], name: str, value: str | None) -> None:
+    if value is None:
+        values.pop(name, None)
+    else:
+        values[name] = value

@@ -1,0 +1,1 @@
+"""A session's transaction: its snapshot, savepoints, table locks and commit."""

@@ -1,0 +1,120 @@
+"""What a session does right before its transaction commits: commit keys, cursors that stay, deferred checks, ON COMMIT.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (PreCommit_on_commit_actions).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.quoting import quote_qualified
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import empty_at_commit, execute_ddl
+from shardforge.sql.parse import parse
+from shardforge.sql.session import temporary
+from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.transaction import commit_key
+from shardforge.txn.coordinator import Transaction
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+
+async def before_commit(session: Session, transaction: Transaction | None) -> bool:
+    """The last work of a session's transaction; False: one with its key was committed before, and it is rolled back.
+
+    Raises: 23503 and its kin; the transaction is then to be rolled back.
+    """
+    if transaction is not None and await commit_key.committed_before(session, transaction):
+        await transaction.rollback()
+        return False
+    if transaction is None:
+        await _hold_cursors(session)
+    else:
+        await _finish(session, transaction)
+        commit_key.record(session, transaction)
+    return True
+
+
+async def _hold_cursors(session: Session) -> None:
+    for cursor in list(session.cursors.values()):
+        if cursor.hold:
+            await cursor.materialize()
+
+
+async def _finish(session: Session, transaction: Transaction) -> None:
+    """Held cursors, deferred checks, and what ON COMMIT says."""
+    session.take_back(transaction)  # for what their functions and deferred triggers run
+    try:
+        await _hold_cursors(session)
+        await session.context().before_commit(transaction)
+    finally:
+        session.take_back(None)
+    if session.lock_owner.held or session.overlay is not None:
+        schema = temporary.schema_of(session)
+        if schema:
+            await _obey(session, transaction, schema)
+
+
+async def _obey(session: Session, transaction: Transaction, schema_name: str) -> None:
+    catalog, locks = session.catalog, session.instance.catalog.locks
+    schema = catalog.schema_by_name(schema_name)
+    assert schema is not None, "asked only when there is one"
+    tables = [t for t in catalog.relations_of_schema(schema.id) if isinstance(t, Table) and t.on_commit]
+    for table in tables:
+        if table.on_commit == "delete":
+            _check_references(session, table)
+    for table in tables:
+        name = quote_qualified(schema_name, table.name)
+        if table.on_commit == "drop":
+            await _run_ddl(session, transaction, f"DROP TABLE IF EXISTS {name} CASCADE")
+        elif not locks.holds(session.lock_owner, table.id, TableLockMode.ROW_EXCLUSIVE):
+            continue  # nothing was written
+        elif session.catalog.table_by_id(table.id) is None or table.partitioning is not None:
+            continue  # it went with its parent, or has no rows of its own
+        elif table.referenced_by or table.rules or table.triggers or table.row_security or transaction.writes.large:
+            transaction.begin_statement()
+            await empty_at_commit(_LastDdl(session, transaction), table)
+        else:
+            # Unlike TRUNCATE, this changes no descriptor: plans stay valid from transaction to transaction.
+            prepared = session.prepare(f"DELETE FROM ONLY {name}")
+            assert prepared is not None, "a statement"
+            assert prepared.executable is not None, "a DELETE is planned"
+            context = session.context()
+            context.transaction = transaction
+            transaction.begin_statement()
+            await prepared.executable.run(context, ())
+
+
+def _check_references(session: Session, table: Table) -> None:
+    """Raise 0A000 when a table that keeps its rows refers to this one, which loses them."""
+    for oid in table.referenced_by:
+        other = session.catalog.table_by_id(oid)
+        if other is not None and other.on_commit != "delete":
+            raise QueryError(
+                "unsupported ON COMMIT and foreign key combination",
+                "0A000",
+                detail=f'Table "{other.name}" references "{table.name}", '
+                "but they do not have the same ON COMMIT setting.",
+            )
+
+
+async def _run_ddl(session: Session, transaction: Transaction, text: str) -> None:
+    """Carry out DDL in a transaction that is already ending, without telling the client."""
+    notices = len(session.notices)
+    transaction.begin_statement()
+    await execute_ddl(parse(text)[0].node, _LastDdl(session, transaction))
+    del session.notices[notices:]
+
+
+class _LastDdl(SessionDdl):
+    def __init__(self, session: Session, transaction: Transaction) -> None:
+        super().__init__(session)
+        self._ending = transaction
+
+    @property
+    def transaction(self) -> Transaction:
+        """The transaction that is about to commit, which is no longer the session's."""
+        return self._ending
