@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.node.splitting import Splitting
-from shardforge.node.supervisor import Supervisor
+from shardforge.node.controller.splits import Splitting
+from shardforge.node.controller.supervisor import Supervisor
 from shardforge.sim.run import Report, simulate
 
 SEEDS = range(3)

@@ -10,8 +10,8 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.ids import ShardId
-from shardforge.node import serving
-from shardforge.node.splitting import Splitting
+from shardforge.node import term
+from shardforge.node.controller.splits import Splitting
 from shardforge.shard.application import Application
 from shardforge.shard.command import Outcome, Run
 from shardforge.shard.remote import load
@@ -76,7 +76,7 @@ def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.Monke
 
         return sifted
 
-    monkeypatch.setattr(serving, "read_remote_filter", counted)
+    monkeypatch.setattr(term, "read_remote_filter", counted)
     report = simulate(320, minutes=MINUTES, workload="ddl", nodes=5, faults=("move", "split"))
     assert not report.violations, report
     assert left_out > 1_000
@@ -119,7 +119,7 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], AbstractContextManager[Any]]] 
         "ddl",
         5,
         ("move", "split"),
-        patch.object(serving, "read_remote_filter", _newest_layout_only),
+        patch.object(term, "read_remote_filter", _newest_layout_only),
     ),
 }
 FIRST_SEEDS = {"commands that pass over others": 25}

@@ -16,7 +16,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.node.joining import JOIN, Admission, JoinRequest
+from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.reports import pack, unpack
 from shardforge.server.peer.network import PeerNetwork
 from tests.inprocess import MEMORY, run, running_node, session_of

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from shardforge.cluster.members import Member, admit, decode_member, encode_member
 from shardforge.ids import NodeId
-from shardforge.node.joining import JoinRequest
+from shardforge.node.membership.join import JoinRequest
 from shardforge.node.reports import NodeReport, pack, unpack
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, running_node

@@ -11,7 +11,7 @@ from shardforge.cluster.placement import ShardState, View, shard_goal
 from shardforge.cluster.status import NodeFigures, ShardFigures, document
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.joining import JoinRequest
+from shardforge.node.membership.join import JoinRequest
 from shardforge.node.reports import AddressBook, pack, unpack
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import ConfState

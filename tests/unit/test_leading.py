@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
-from shardforge.node import leading
-from shardforge.node.leading import Leading
+from shardforge.node import leadership
+from shardforge.node.leadership import Leading
 from shardforge.shard.host import Host
 
 
@@ -145,8 +145,8 @@ async def test_a_serving_term_that_had_begun_when_it_was_not_to_be_ends(change: 
 async def test_a_serving_term_begins_when_every_log_is_replayed_that_nobody_else_has(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leading, "DRAW_SECONDS", 0.0)
-    monkeypatch.setattr(leading, "PULL_SECONDS", 0.001)
+    monkeypatch.setattr(leadership, "DRAW_SECONDS", 0.0)
+    monkeypatch.setattr(leadership, "PULL_SECONDS", 0.001)
     serving_terms = ServingTerms()
     serving_terms.host.replaying = True
     serving_terms.host.become(leader=True)
@@ -163,7 +163,7 @@ async def test_a_serving_term_begins_when_every_log_is_replayed_that_nobody_else
 async def test_an_error_that_nobody_foresaw_is_told_and_the_next_attempt_serves(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leading, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(leadership, "RETRY_SECONDS", 0.0)
     serving_terms = ServingTerms()
 
     def fail() -> None:

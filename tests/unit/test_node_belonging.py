@@ -9,9 +9,9 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, Timestamp
-from shardforge.node.belonging import ANNOUNCE, Announcement
-from shardforge.node.controller import ClusterController
-from shardforge.node.peering import REPORT
+from shardforge.node.agent import REPORT
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.node.reports import AddressBook, pack, unpack
 from shardforge.txn.closed import Closed
 from tests.asynchronous import given_by
@@ -36,11 +36,11 @@ async def test_the_rows_say_who_belongs(three: Three):
 
 @given_by(on_three)
 async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monkeypatch):
-    monkeypatch.setattr("shardforge.node.belonging.UNASKED_SECONDS", 0.2)
-    monkeypatch.setattr("shardforge.node.belonging.LOOK_SECONDS", 0.05)
-    monkeypatch.setattr("shardforge.node.controller.SILENT_SECONDS", 0.5)
+    monkeypatch.setattr("shardforge.node.membership.address.UNASKED_SECONDS", 0.2)
+    monkeypatch.setattr("shardforge.node.membership.address.LOOK_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.controller.loop.SILENT_SECONDS", 0.5)
     # A healthy node is heard once a round: with rounds as long as the silence, it would count as silent too.
-    monkeypatch.setattr("shardforge.node.controller.ROUND_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.controller.loop.ROUND_SECONDS", 0.05)
 
     lost = three.nodes[(await three.serving()).id % 3 + 1]
     ends = {n: asyncio.ensure_future(node.dismissed()) for n, node in three.nodes.items()}

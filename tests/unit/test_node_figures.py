@@ -8,7 +8,7 @@ import threading
 from shardforge.adapters.metrics import metrics_text
 from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.node.figures import asked_of
+from shardforge.node.metrics import asked_of
 from shardforge.telemetry import Labelled
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
@@ -73,7 +73,7 @@ async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard
 
 @given_by(on_three)
 async def test_without_a_majority_a_node_reads_only(three: Three, *, monkeypatch):
-    monkeypatch.setattr("shardforge.node.leading.STANDBY_SECONDS", 0.3)
+    monkeypatch.setattr("shardforge.node.leadership.STANDBY_SECONDS", 0.3)
 
     serving = await three.serving()
     await until(lambda: serving.controller is not None)
@@ -119,7 +119,7 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
 
 
 def test_other_threads_get_figures_of_the_loop_or_none_soon(monkeypatch, caplog):
-    monkeypatch.setattr("shardforge.node.figures.PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.metrics.PATIENCE_SECONDS", 0.05)
 
     async def test() -> None:
         loop = asyncio.get_running_loop()

@@ -21,7 +21,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     busy = replace(FAST, sharding=replace(FAST.sharding, max_shard_load=100))
     monkeypatch.setattr("tests.unit.test_node_placing.FAST", busy)
     monkeypatch.setattr(load, "SAMPLE_MIN", 16)
-    monkeypatch.setattr("shardforge.node.splitting.ROUND_SECONDS", 0.2)
+    monkeypatch.setattr("shardforge.node.controller.splits.ROUND_SECONDS", 0.2)
 
 
 def shard_ids(node: Node) -> set[ShardId]:

@@ -9,8 +9,8 @@ import pytest
 
 from shardforge.cluster.leaders import Transfer
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.mending import Mending
-from shardforge.node.overview import ShardSight
+from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.replacement import Mending
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import ShardDescriptor, Span

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.merging import Merging
-from shardforge.node.overview import ShardSight
+from shardforge.node.controller.merges import Merging
+from shardforge.node.controller.overview import ShardSight
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import ShardDescriptor, Span

@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node import Founding, Node
-from shardforge.node.controller import ClusterController
+from shardforge.node.controller.loop import ClusterController
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of

@@ -90,7 +90,7 @@ async def test_one_node_serves_and_another_takes_over_with_everything_committed(
 
 @given_by(on_three)
 async def test_a_minority_reads_the_past_and_writes_nothing(three: Three, *, monkeypatch):
-    monkeypatch.setattr("shardforge.node.leading.STANDBY_SECONDS", 0.3)
+    monkeypatch.setattr("shardforge.node.leadership.STANDBY_SECONDS", 0.3)
 
     first = await three.serving()
     session = session_of(first)

@@ -11,8 +11,8 @@ from shardforge.cluster.leaders import Transfer
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.calls import Method
+from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch
 from shardforge.node.reports import pack, unpack
-from shardforge.node.verifying import TAKE, VERIFY, WATCH, Watch
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
@@ -147,7 +147,7 @@ async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Th
 
 @given_by(on_three)
 async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch):
-    monkeypatch.setattr("shardforge.node.verifying.ARRIVE_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 
     serving = await three.serving()
     far = Watch(ShardId(1), replica_of(three, serving.id, 1).applied + 1000)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shardforge.ids import ShardId
-from shardforge.node.splitting import Splitting
+from shardforge.node.controller.splits import Splitting
 
 
 class EnoughError(Exception):

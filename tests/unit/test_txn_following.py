@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
-from shardforge.node.following import Following, closing
+from shardforge.node.follower_reads import Following, closing
 from shardforge.server.follower import LEVEL, READ_ONLY, level_for
 from shardforge.shard.application import Application
 from shardforge.shard.command import Clear, Collect

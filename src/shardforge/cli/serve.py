@@ -20,7 +20,7 @@ from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.node.former_processes import forget_processes
+from shardforge.node.membership.former_processes import forget_processes
 from shardforge.scheduler import yielding
 from shardforge.sql.functions.registry import load_in_steps
 

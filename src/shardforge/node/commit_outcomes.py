@@ -15,7 +15,7 @@ from shardforge.shard.host import Host
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
-    from shardforge.sql.session.serving_term import ServingTerm
+    from shardforge.node.serving_term import ServingTerm
 
 PATIENCE_NS: Final = 5_000_000_000
 """How long a client whose leader is lost may wait for another one to tell the outcome."""

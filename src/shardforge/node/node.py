@@ -22,33 +22,23 @@ from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config, join_address, split_address
 from shardforge.ids import NodeId
-from shardforge.node.admitting import Admitting
-from shardforge.node.belonging import Belonging
+from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
+from shardforge.node.agent import Peering
 from shardforge.node.calls import Method
-from shardforge.node.controller import ClusterController
-from shardforge.node.figures import Figures, NodeFigures, asked_of
-from shardforge.node.identity import LocalIdentity
-from shardforge.node.joining import JOIN
+from shardforge.node.controller.consistency_check import VERIFY, Verification
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.leading import Leading
-from shardforge.node.operations import (
-    DECOMMISSION,
-    LEAVE,
-    LOCKS,
-    MERGE,
-    MOVE,
-    SCATTER,
-    SPLIT,
-    STATUS,
-    Operations,
-)
-from shardforge.node.peering import Peering
+from shardforge.node.leadership import Leading
+from shardforge.node.membership.address import Belonging
+from shardforge.node.membership.admission import Admitting
+from shardforge.node.membership.identity import LocalIdentity
+from shardforge.node.membership.join import JOIN
+from shardforge.node.metrics import Figures, NodeFigures, asked_of
 from shardforge.node.public import cluster_of
 from shardforge.node.reports import AddressBook
-from shardforge.node.serving import Serving
 from shardforge.node.space import DiskWatch
-from shardforge.node.supervisor import Founders
-from shardforge.node.verifying import VERIFY, Verification
+from shardforge.node.term import Serving
 from shardforge.ports import Network
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.peer.network import PeerNetwork

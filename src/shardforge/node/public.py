@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
-from shardforge.node.joining import JoinRequest
-from shardforge.node.operations import Operations
+from shardforge.node.admin import Operations
+from shardforge.node.membership.join import JoinRequest
 from shardforge.server.grpc.gateway import Cluster, Joined
 
 if TYPE_CHECKING:

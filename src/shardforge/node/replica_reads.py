@@ -29,8 +29,8 @@ from shardforge.txn.store import Store
 from shardforge.txn.writes import WriteBuffer
 
 if TYPE_CHECKING:
+    from shardforge.node.serving_term import ServingTerm
     from shardforge.sql.session.instance import Instance
-    from shardforge.sql.session.serving_term import ServingTerm
 
 READ_INDEX: Final = "read_index"
 ANSWER_SECONDS: Final = 1.0

@@ -70,7 +70,7 @@ class Client(Protocol):
 
 
 class FollowerSessions(Protocol):
-    """Which sessions this node answers by itself while another one serves (`node.following`)."""
+    """Which sessions this node answers by itself while another one serves (`node.follower_reads`)."""
 
     @property
     def instance(self) -> Instance | None:

@@ -17,11 +17,11 @@ from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller import ClusterController
+from shardforge.node.agent import Peering
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.peering import Peering
-from shardforge.node.serving import Serving
-from shardforge.node.supervisor import Founders
+from shardforge.node.term import Serving
 from shardforge.server.sessions import Sessions
 from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf

@@ -4,7 +4,7 @@
     log    another segment begins; when the engine has what the older ones hold, these are removed
 
 What a voter has promised is in its log and in memory, so the replica keeps its place in the group. Where the repair
-fails or takes long, the group goes on without the replica, and gets a new one (`node.mending`).
+fails or takes long, the group goes on without the replica, and gets a new one (`node.controller.replacement`).
 """
 
 from __future__ import annotations

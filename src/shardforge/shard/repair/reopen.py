@@ -5,8 +5,8 @@ open, until it is opened again. The log has all that was lost with it. After a f
 knows what the disk has of its last entries, none of which was acknowledged. Opening the log finds out: what was synced
 before must be whole, and what follows is written and synced anew, or cut.
 
-A replica whose disk stays ill counts as damaged after the last attempt: another one takes its place (`node.mending`).
-The only copy is tried for ever.
+A replica whose disk stays ill counts as damaged after the last attempt: another one takes its place
+(`node.controller.replacement`). The only copy is tried for ever.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from shardforge.cluster.members import ACTIVE, LEFT
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node.controller import ClusterController
-from shardforge.node.peering import Peering
+from shardforge.node.agent import Peering
+from shardforge.node.controller.loop import ClusterController
 from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock, Network
 

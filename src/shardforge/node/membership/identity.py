@@ -18,8 +18,8 @@ from shardforge.cluster.processes import number_of
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.node.joining import JOIN_SECONDS, PAUSE_SECONDS, Admission, join
 from shardforge.node.keyring import configured_key
+from shardforge.node.membership.join import JOIN_SECONDS, PAUSE_SECONDS, Admission, join
 from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.storage.damage import DamageError

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from shardforge.config import SecurityConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.node.agent import Peering
 from shardforge.node.calls import NOTHING, Method
-from shardforge.node.controller import ClusterController
-from shardforge.node.joining import JOIN, Admission, JoinRequest
+from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
-from shardforge.node.peering import Peering
+from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock
 from shardforge.server.peer.network import KEY_HINT

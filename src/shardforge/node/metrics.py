@@ -12,8 +12,8 @@ from concurrent.futures import TimeoutError as TookTooLong
 from typing import Protocol
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.operations import Operations
-from shardforge.node.peering import Peering
+from shardforge.node.admin import Operations
+from shardforge.node.agent import Peering
 from shardforge.raft.state import Role
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica

@@ -16,11 +16,11 @@ from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node.controller import ROUND_SECONDS, ClusterController
-from shardforge.node.merging import Merging
-from shardforge.node.peering import Peering
+from shardforge.node.agent import Peering
+from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
+from shardforge.node.controller.merges import Merging
+from shardforge.node.controller.splits import Splitting
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.node.splitting import Splitting
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
 from shardforge.txn.store import Store

@@ -17,14 +17,14 @@ from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.placement import Move
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.overview import ShardSight
+from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.txn.shards import leader_change
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
-    from shardforge.node.controller import ClusterController
+    from shardforge.node.controller.loop import ClusterController
 
 log = logging.getLogger("shardforge.cluster")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller import ClusterController
-from shardforge.node.peering import Peering
+from shardforge.node.agent import Peering
+from shardforge.node.controller.loop import ClusterController
 from shardforge.ports import Clock, Network
 from shardforge.shard.host import Host
 from shardforge.shard.remote import calls

@@ -13,7 +13,7 @@ from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.config import ShardingConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, ShardId
-from shardforge.node.overview import ShardSight
+from shardforge.node.controller.overview import ShardSight
 from shardforge.ports import Clock
 from shardforge.txn.shards import merge as merging
 from shardforge.txn.store import Store

@@ -17,7 +17,7 @@ from shardforge.cluster.goal import nodes_of, vote_for, without
 from shardforge.cluster.leaders import Transfer
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.overview import ShardSight
+from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
 
 Damaged: TypeAlias = Mapping[NodeId, Mapping[ShardId, str]]

@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
+from shardforge.node.serving_term import ServingTerm
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
-from shardforge.sql.session.serving_term import ServingTerm
 
 PULL_SECONDS = 0.05
 """How long the meta shard's leader waits before it asks for the others' leadership again."""

@@ -19,17 +19,18 @@ from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
+from shardforge.node.agent import Peering
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.commit_outcomes import CommitOutcomes
-from shardforge.node.controller import ClusterController
-from shardforge.node.following import Following
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.controller.supervisor import Founders, Supervisor
+from shardforge.node.follower_reads import Following
 from shardforge.node.keyring import Keyring
-from shardforge.node.leading import Leading
-from shardforge.node.neighbours import neighbours
-from shardforge.node.peering import Peering
+from shardforge.node.leadership import Leading
+from shardforge.node.remote_shards import neighbours
 from shardforge.node.replica_reads import ReplicaReads
+from shardforge.node.serving_term import ServingTerm
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.node.supervisor import Founders, Supervisor
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock
 from shardforge.server.sessions import SERVING_SECONDS, TermEndedError
@@ -39,7 +40,6 @@ from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.remote.catalog import RemoteCatalog
 from shardforge.sql.remote.session import give_back
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.serving_term import ServingTerm
 from shardforge.telemetry import Telemetry
 from shardforge.txn.standby import StandbyStore
 from shardforge.txn.store import NeighboursOf, Store

@@ -34,20 +34,20 @@ from shardforge.cluster.placement import View
 from shardforge.cluster.plan import History, Settings, plan_of
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.node.mending import Damaged, Mending
-from shardforge.node.merging import Merging
-from shardforge.node.overview import ShardSight, overview
-from shardforge.node.peering import CREATE, DROP, REPORT, Peering
+from shardforge.node.agent import CREATE, DROP, REPORT, Peering
+from shardforge.node.controller.merges import Merging
+from shardforge.node.controller.overview import ShardSight, overview
+from shardforge.node.controller.replacement import Damaged, Mending
+from shardforge.node.controller.shard_moves import ShardMoves
+from shardforge.node.controller.splits import Splitting
+from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import (
     AddressBook,
     Drop,
     NodeReport,
     report_of,
 )
-from shardforge.node.rows import MemberRows
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.node.shard_moves import ShardMoves
-from shardforge.node.splitting import Splitting
 from shardforge.ports import Clock, Network
 from shardforge.raft.confchange import ChangeKind, ConfChange
 from shardforge.shard.descriptor import ShardDescriptor

@@ -18,11 +18,11 @@ from shardforge.cluster.plan import MOVE_SECONDS
 from shardforge.cluster.status import Known, NodeFigures, ShardFigures, counts, document, without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.agent import Peering
 from shardforge.node.calls import NOTHING, Method
-from shardforge.node.controller import ROUND_SECONDS, ClusterController
-from shardforge.node.overview import ShardSight
-from shardforge.node.peering import Peering
-from shardforge.node.splitting import SPLIT_SECONDS
+from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
+from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.splits import SPLIT_SECONDS
 from shardforge.scheduler.yielding import in_turns
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host

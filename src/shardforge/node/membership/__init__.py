@@ -1,0 +1,1 @@
+"""How a node gets its identity, joins a cluster and stays known to it."""
