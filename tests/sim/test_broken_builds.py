@@ -16,7 +16,7 @@ from shardforge.raft.state import Raft
 from shardforge.shard.log import MemoryLog
 from shardforge.shard.pending import PendingCommit
 from shardforge.sim.faults import KINDS
-from shardforge.sim.queue import TAKEN_TWICE
+from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run

@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.shard.command import Ingest
 from shardforge.shard.remote.replica import RemoteReplica
-from shardforge.sim import workloads
 from shardforge.sim.run import Report, simulate
+from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.bulk import jobs
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table

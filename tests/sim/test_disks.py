@@ -20,7 +20,7 @@ from shardforge.shard.log import ShardLog
 from shardforge.shard.repair.online import Repair
 from shardforge.sim import faults
 from shardforge.sim.run import simulate
-from shardforge.sim.workloads import WORKLOADS
+from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
 
 SEEDS = max(12, int(os.environ.get("SIM_SEEDS", "100")) // 20)

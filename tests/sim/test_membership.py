@@ -18,7 +18,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sim import run
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
-from shardforge.sim.workloads import WORKLOADS
+from shardforge.sim.workloads.basic import WORKLOADS
 
 MINUTES = 0.25
 FIRST_SEED = 26

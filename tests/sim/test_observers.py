@@ -16,7 +16,7 @@ from shardforge.sim import run
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
-from shardforge.sim.workloads import WORKLOADS
+from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 

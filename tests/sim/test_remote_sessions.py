@@ -20,7 +20,7 @@ from shardforge.shard.decisions import Decisions
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
-from shardforge.sim.workloads import AT_THE_LEADER, WORKLOADS
+from shardforge.sim.workloads.basic import AT_THE_LEADER, WORKLOADS
 from shardforge.sql.catalog.loans import Loans
 from shardforge.sql.remote.service import TransactionService
 from shardforge.sql.remote.session import RemoteSession

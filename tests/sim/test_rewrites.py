@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from shardforge.sim import workloads
 from shardforge.sim.run import Report, simulate
+from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
 

@@ -13,7 +13,7 @@ import pytest
 
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
-from shardforge.sim.workloads import WORKLOADS
+from shardforge.sim.workloads.basic import WORKLOADS
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100"))

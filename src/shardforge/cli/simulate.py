@@ -26,7 +26,7 @@ def simulate(
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
     from shardforge.sim.faults import KINDS
     from shardforge.sim.run import simulate as simulate_one
-    from shardforge.sim.workloads import WORKLOADS
+    from shardforge.sim.workloads.basic import WORKLOADS
 
     works = _chosen("--workload", workload, list(WORKLOADS))
     kinds = _chosen("--faults", faults, list(KINDS)) if faults != "none" else []

@@ -19,7 +19,7 @@ from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
-from shardforge.sim.workloads import AT_THE_LEADER, WORKLOADS, Workload
+from shardforge.sim.workloads.basic import AT_THE_LEADER, WORKLOADS, Workload
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc

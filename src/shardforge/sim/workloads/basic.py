@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from shardforge.errors import QueryError
-from shardforge.sim.backups import BackedUp
 from shardforge.sim.checkers import (
     Element,
     Operation,
@@ -20,14 +19,15 @@ from shardforge.sim.checkers import (
     wrong_lists,
 )
 from shardforge.sim.clients import Client, rows_of
-from shardforge.sim.families import Families
-from shardforge.sim.followed import Followed
-from shardforge.sim.holders import Holders
-from shardforge.sim.ledger import Ledger
-from shardforge.sim.loads import Loads
-from shardforge.sim.queue import Queue
-from shardforge.sim.seats import Seats
-from shardforge.sim.tickets import Tickets
+from shardforge.sim.workloads.backups import BackedUp
+from shardforge.sim.workloads.families import Families
+from shardforge.sim.workloads.followed import Followed
+from shardforge.sim.workloads.holders import Holders
+from shardforge.sim.workloads.ledger import Ledger
+from shardforge.sim.workloads.loads import Loads
+from shardforge.sim.workloads.queue import Queue
+from shardforge.sim.workloads.seats import Seats
+from shardforge.sim.workloads.tickets import Tickets
 from shardforge.sql.session.session import Session
 
 KEYS = 4

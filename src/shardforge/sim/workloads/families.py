@@ -6,7 +6,7 @@ import asyncio
 
 from shardforge.errors import QueryError
 from shardforge.sim.clients import Client, rows_of
-from shardforge.sim.queue import LEVELS
+from shardforge.sim.workloads.queue import LEVELS
 from shardforge.sql.session.session import Session
 
 PARENTS = 3

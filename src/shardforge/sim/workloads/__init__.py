@@ -1,0 +1,1 @@
+"""The workloads of the simulator, each with the check of its results."""
