@@ -122,19 +122,19 @@ class Stopwatch(yielding.Pacer):
         self._began = now
 
     def due(self) -> bool:
-        """See `turns.due`."""
+        """See `yielding.due`."""
         return True
 
-    def breathe(self) -> None:
-        """See `turns.breathe`."""
+    def yield_point(self) -> None:
+        """See `yielding.yield_point`."""
         self.lap()
         if self._began > self._ends:
             self._ends = float("inf")
             raise GivenUpError
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
-        """See `turns.on_thread`."""
-        self.breathe()
+        """See `yielding.on_thread`."""
+        self.yield_point()
         yielding.use(yielding.Pacer())
         try:
             return function(*args)
@@ -143,11 +143,11 @@ class Stopwatch(yielding.Pacer):
             self._began = thread_time()
 
     def bury(self, rows: list[Any], weight: int) -> None:
-        """See `turns.bury`."""
+        """See `yielding.bury`."""
         self.buried.append(rows)
 
     def bury_tree(self, tree: Any) -> None:
-        """See `turns.bury_tree`."""
+        """See `yielding.bury_tree`."""
         self.buried.append(tree)
 
 
@@ -252,7 +252,7 @@ class Cases:
             answer = found.call(*values)
             for number, _ in enumerate(answer if proc.proretset else ()):
                 if number % yielding.ROWS == 0:  # as the executor does
-                    yielding.breathe()
+                    yielding.yield_point()
 
         return call
 

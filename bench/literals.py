@@ -68,7 +68,7 @@ def statements(rng: random.Random) -> Iterator[str]:
         )
 
 
-def paced(connection: psycopg.Connection, texts: Iterator[str], seconds: float, rate: float) -> int:
+def preemptible(connection: psycopg.Connection, texts: Iterator[str], seconds: float, rate: float) -> int:
     """Run statements for some time, no faster than the rate. Returns how many ran."""
     begun, count = time.monotonic(), 0
     while (spent := time.monotonic() - begun) < seconds:
@@ -87,9 +87,9 @@ def measured(server: Running, minutes: int, rate: float, report: Report) -> list
         for minute in range(1, minutes + 1):
             before, count, samples = server.cpu_seconds(), 0, []
             for _ in range(60 // SAMPLE_SECONDS):
-                count += paced(lasting, texts, SAMPLE_SECONDS - 1, rate)
+                count += preemptible(lasting, texts, SAMPLE_SECONDS - 1, rate)
                 with psycopg.connect(server.dsn, autocommit=True, prepare_threshold=None) as short:
-                    count += paced(short, texts, 1, rate)
+                    count += preemptible(short, texts, 1, rate)
                 samples.append(server.anonymous_mb())
             found.append(statistics.mean(samples))
             each = 1000 * (server.cpu_seconds() - before) / count

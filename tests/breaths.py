@@ -21,7 +21,7 @@ class Counting(yielding.Pacer):
     breaths = 0
     threads = 0
 
-    def breathe(self) -> None:
+    def yield_point(self) -> None:
         self.breaths += 1
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
@@ -36,14 +36,14 @@ class _Lines(yielding.Pacer):
         self._turn: Counter[Any] = Counter()
         self.most: Counter[Any] = Counter()
 
-    def breathe(self) -> None:
+    def yield_point(self) -> None:
         turn, self._turn = self._turn, Counter()
         for line, count in turn.items():
             if count > self.most[line]:
                 self.most[line] = count
 
     def due(self) -> bool:
-        self.breathe()
+        self.yield_point()
         return False
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
@@ -52,7 +52,7 @@ class _Lines(yielding.Pacer):
             return function(*args)
         finally:
             sys.settrace(self.calls)
-            self.breathe()
+            self.yield_point()
 
     def calls(self, frame: Any, event: str, arg: Any) -> Any:
         return None if frame.f_code.co_filename in (__file__, yielding.__file__) else self._runs
@@ -71,7 +71,7 @@ async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
         working = asyncio.ensure_future(work)
         while not working.done():
             await asyncio.sleep(0)
-            lines.breathe()
+            lines.yield_point()
         working.result()
     finally:
         sys.settrace(before)

@@ -35,7 +35,7 @@ from shardforge.json_texts import lexemes_text, pairs_text
 from shardforge.letters import folded
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import PIECE
-from shardforge.scheduler.yielding import ROWS, breathe, parts
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
 
 Encode = Callable[[Any], bytes]
@@ -159,7 +159,7 @@ def _json_part(tree: Any) -> bytes:
 
 def _json_container(tree: Any) -> bytes:
     """Its type stays Any: compiled code would read a long object's length from the dictionary that it derives from."""
-    breathe()
+    yield_point()
     count = len(tree)
     if hasattr(tree, "items"):
         return _all(b"\x06" + _pack_u32(count), count, map(_json_member, tree.items()))

@@ -45,14 +45,14 @@ def watched() -> Iterator[None]:
 
 async def test_others_run_beside_a_loop_of_the_planner():
     others = []
-    working = asyncio.ensure_future(yielding.in_turns(module("sql.plan.x")["endless"], lambda: len(others) > 50))
+    working = asyncio.ensure_future(yielding.run_preemptible(module("sql.plan.x")["endless"], lambda: len(others) > 50))
     while not working.done():
         others.append(await asyncio.sleep(0))
     working.result()
 
 
 async def test_such_a_loop_can_be_cancelled():
-    working = asyncio.ensure_future(yielding.in_turns(module("sql.ddl.x")["endless"], bool))
+    working = asyncio.ensure_future(yielding.run_preemptible(module("sql.ddl.x")["endless"], bool))
     await asyncio.sleep(0)
     working.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -74,7 +74,7 @@ async def test_nobody_runs_amid_what_relies_on_that(name, way):
         "unbroken": lambda: yielding.unbroken(work),
         "import": lambda: exec("work()", {"work": work}),
     }
-    working = asyncio.ensure_future(yielding.in_turns(ways[way]))
+    working = asyncio.ensure_future(yielding.run_preemptible(ways[way]))
     await asyncio.sleep(0)
     assert working.done()
 
@@ -88,7 +88,7 @@ async def test_nobody_runs_amid_cleaning_up():
         finally:
             module("sql.execute.x")["endless"](lambda: thread_time() > until)
 
-    working = asyncio.ensure_future(yielding.in_turns(work))
+    working = asyncio.ensure_future(yielding.run_preemptible(work))
     await asyncio.sleep(0)
     assert isinstance(working.exception(), KeyError)
 
@@ -111,5 +111,5 @@ async def test_a_statement_that_is_stopped_at_every_place_has_its_result(monkeyp
         return await run(session, f"SELECT n FROM {name}_v")
 
     async with running_node() as node:
-        found = await asyncio.gather(*[yielding.paced(work(session_of(node), f"t{n}")) for n in range(4)])
+        found = await asyncio.gather(*[yielding.preemptible(work(session_of(node), f"t{n}")) for n in range(4)])
     assert found == [[(sum(range(30)),)]] * 4

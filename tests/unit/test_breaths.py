@@ -31,7 +31,7 @@ async def test_wide_rows_on_their_way_to_a_client_that_reads_fast(pacer: Countin
     async with running_node(TRUSTING) as node, await Wire.connect(node) as client:
         breaths = []
         for outputs in ("count(*)", "*"):
-            with patch.object(output, "breathe", wraps=yielding.breathe) as breathed:
+            with patch.object(output, "yield_point", wraps=yielding.yield_point) as breathed:
                 await client.ask(query(f"SELECT {outputs} FROM (SELECT {wide} FROM generate_series(1, 60) g) x"))
             breaths.append(breathed.call_count)
     assert breaths[0] == 0

@@ -45,7 +45,7 @@ async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(mo
             found = {view: await run(reader, f"SELECT FROM {view}") for view in views}
             return len(found["pg_locks"])
 
-        reading = asyncio.ensure_future(yielding.paced(read()))
+        reading = asyncio.ensure_future(yielding.preemptible(read()))
         while not reading.done():
             other = session_of(node)
             await run_script(other, "BEGIN; SELECT FROM t1, t3; INSERT INTO t4 VALUES (1); SELECT pg_advisory_lock(1)")

@@ -173,7 +173,7 @@ async def test_a_server_waits_anywhere_in_a_statement(turns_of_a_server, sql: st
         session = session_of(node)
         await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
         await run_sql(session, "CREATE SEQUENCE s")
-        assert await yielding.paced(run_sql(session, sql)) == [(value,)]
+        assert await yielding.preemptible(run_sql(session, sql)) == [(value,)]
 
 
 async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(turns_of_a_server) -> None:
@@ -181,7 +181,7 @@ async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(t
         holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
         await run_sql(holder, "SELECT pg_advisory_lock(2)")
         locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
-        task = asyncio.create_task(yielding.paced(run_sql(session, locking)))
+        task = asyncio.create_task(yielding.preemptible(run_sql(session, locking)))
         await until(lambda: len(waits) == 1 or task.done())
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

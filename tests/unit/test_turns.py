@@ -42,7 +42,7 @@ def deep(breaths: int, depth: int = 20) -> int:
     if depth:
         return deep(breaths, depth - 1)
     for _ in range(breaths):
-        yielding.breathe()
+        yielding.yield_point()
     return breaths
 
 
@@ -60,7 +60,7 @@ async def test_others_have_a_turn_at_each_breath() -> None:
         await asyncio.sleep(0)
         return deep(50)
 
-    working = asyncio.ensure_future(yielding.paced(work()))
+    working = asyncio.ensure_future(yielding.preemptible(work()))
     assert await counting(working) >= 50
     assert working.result() == 50
 
@@ -78,10 +78,10 @@ async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
         for _ in range(3):
             now += 1.5
             before = count
-            yielding.breathe()
+            yielding.yield_point()
             counts.append(count - before)
 
-    working = asyncio.ensure_future(yielding.paced(work()))
+    working = asyncio.ensure_future(yielding.preemptible(work()))
     while not working.done():
         await asyncio.sleep(0)
         now += others_take
@@ -103,10 +103,10 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 
     async def work() -> None:
         for _ in range(30):
-            await yielding.in_turns(piece) if inner == "paced" else yielding.tried(piece)
-            yielding.breathe()
+            await yielding.run_preemptible(piece) if inner == "paced" else yielding.tried(piece)
+            yielding.yield_point()
 
-    working, seen = asyncio.ensure_future(yielding.paced(work())), [now]
+    working, seen = asyncio.ensure_future(yielding.preemptible(work())), [now]
     while not working.done():
         await asyncio.sleep(0)
         seen.append(now)
@@ -119,7 +119,7 @@ async def test_what_paced_work_tries_is_declined_too() -> None:
             yielding.tried(deep, 1)
         return deep(5)
 
-    working = asyncio.ensure_future(yielding.in_turns(work))
+    working = asyncio.ensure_future(yielding.run_preemptible(work))
     assert await counting(working) >= 5
     assert working.result() == 5
 
@@ -136,7 +136,7 @@ async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
         both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
         await run(writer, both)
         reader.prepare(query)
-        reading = asyncio.ensure_future(yielding.paced(run(reader, query)))
+        reading = asyncio.ensure_future(yielding.preemptible(run(reader, query)))
         await asyncio.sleep(0)
         await run(writer, both)
         assert not reading.done()
@@ -149,7 +149,7 @@ async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -
         await run(other, "CREATE TABLE t (n int)")
         columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
         prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
-        making = asyncio.ensure_future(yielding.paced(one.run(prepared)))
+        making = asyncio.ensure_future(yielding.preemptible(one.run(prepared)))
         for _ in range(30 * pacing.LOOP_TURNS):
             await asyncio.sleep(0)
         await run(other, "DROP TABLE t")
@@ -170,7 +170,7 @@ async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypa
             await asyncio.sleep(0)
             counts.append(count - before)
 
-    working = asyncio.ensure_future(yielding.paced(work()))
+    working = asyncio.ensure_future(yielding.preemptible(work()))
     while not working.done():
         await asyncio.sleep(0)
         count += 1
@@ -186,10 +186,10 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
         nonlocal now
         for _ in range(3):
             now += 1.5
-            yielding.breathe()
+            yielding.yield_point()
             order.append(number)
 
-    workers = [asyncio.ensure_future(yielding.paced(work(number))) for number in range(4)]
+    workers = [asyncio.ensure_future(yielding.preemptible(work(number))) for number in range(4)]
     await asyncio.sleep(0)
     workers.pop().cancel()
     while not all(worker.done() for worker in workers):
@@ -203,11 +203,11 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
 async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
     async def work() -> None:
         for _ in range(100):
-            yielding.breathe()
+            yielding.yield_point()
 
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[BaseException | None] = loop.create_future()
-    flow = Flow(yielding.paced(work()), loop, ended.set_result)
+    flow = Flow(yielding.preemptible(work()), loop, ended.set_result)
     flow.start()
     flow.cancel()
     assert isinstance(await ended, asyncio.CancelledError)
@@ -259,10 +259,10 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
         nonlocal now, order
         while rows:
             now += 1.5
-            yielding.breathe()
+            yielding.yield_point()
             order += "w"
 
-    workers = asyncio.gather(*[yielding.paced(work()) for _ in range(5)])
+    workers = asyncio.gather(*[yielding.preemptible(work()) for _ in range(5)])
     await asyncio.sleep(0)
     yielding.bury(rows)
     while left := len(rows):
@@ -297,9 +297,9 @@ async def test_work_inside_of_other_work_breathes() -> None:
         return deep(10)
 
     async def outer() -> int:
-        return deep(10) + await yielding.paced(inner()) + deep(10)
+        return deep(10) + await yielding.preemptible(inner()) + deep(10)
 
-    working = asyncio.ensure_future(yielding.paced(outer()))
+    working = asyncio.ensure_future(yielding.preemptible(outer()))
     assert await counting(working) >= 30
     assert working.result() == 30
 
@@ -314,7 +314,7 @@ async def test_a_cancellation_is_raised_amid_the_work() -> None:
             reached.append("cancelled")
             raise
 
-    working = asyncio.ensure_future(yielding.paced(work()))
+    working = asyncio.ensure_future(yielding.preemptible(work()))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     working.cancel()
@@ -329,7 +329,7 @@ async def test_errors_and_results_come_through() -> None:
         raise KeyError("a")
 
     with pytest.raises(KeyError, match="a"):
-        await yielding.paced(fails())
+        await yielding.preemptible(fails())
     assert deep(3) == 3, "outside of paced work a breath does nothing"
 
 
@@ -359,7 +359,7 @@ async def test_others_run_while_a_thread_works() -> None:
     async def work() -> bool:
         return yielding.on_thread(others_ran.wait, 60)
 
-    working = asyncio.ensure_future(yielding.paced(work()))
+    working = asyncio.ensure_future(yielding.preemptible(work()))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     others_ran.set()
@@ -375,7 +375,7 @@ async def test_a_statement_over_many_rows_lets_others_have_turns() -> None:
                 FROM generate_series(1, 5000) a WHERE a % 3 > 0
             ) x JOIN (VALUES (1), (2)) AS y (k) ON x.k = y.k
         """
-        working = asyncio.ensure_future(yielding.paced(run(session, query)))
+        working = asyncio.ensure_future(yielding.preemptible(run(session, query)))
         assert await counting(working) > 2 * 5000 // yielding.ROWS
         alone = await run(session, query)
         assert working.result() == alone

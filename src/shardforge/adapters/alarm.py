@@ -92,4 +92,4 @@ class Alarm:
             self._set(RETRY_SECONDS)
         else:
             pacer.watch = partial(self._set, TURN_SECONDS)  # its next turn will not end by itself either
-            pacer.breathe()
+            pacer.yield_point()

@@ -2,7 +2,7 @@
 
 A paced coroutine is stepped on a stack of its own (a greenlet). Work amid a step that breathes switches back to the
 event loop from where it is, and is switched to again when the others have had their turns. There is no other place at
-which it stops, so what does not call `breathe` is not interrupted, unless the `alarm` calls that for it.
+which it stops, so what does not call `yield_point` is not interrupted, unless the `alarm` calls that for it.
 """
 
 from __future__ import annotations
@@ -147,8 +147,8 @@ class ClockPacer(yielding.Pacer):
         self._turns = 0
         """Those that long work has used up."""
 
-    def paced(self, coroutine: Coroutine[Any, Any, T]) -> _Paced:
-        """See `turns.paced`."""
+    def preemptible(self, coroutine: Coroutine[Any, Any, T]) -> _Paced:
+        """See `yielding.preemptible`."""
         return _Paced(coroutine, self)
 
     def stack(self) -> Stack:
@@ -216,8 +216,8 @@ class ClockPacer(yielding.Pacer):
         """See `turns.due`."""
         return perf_counter() > self.ends
 
-    def breathe(self) -> None:
-        """See `turns.breathe`."""
+    def yield_point(self) -> None:
+        """See `yielding.yield_point`."""
         if perf_counter() > self.ends:
             self._stop(None)
 

@@ -23,7 +23,7 @@ from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
@@ -155,7 +155,7 @@ class Operations:
         instance = self._instance()
         if instance is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
-        return json.dumps(await in_turns(lock_view.document, instance)).encode()
+        return json.dumps(await run_preemptible(lock_view.document, instance)).encode()
 
     async def _on_leave(self, node: NodeId) -> None:
         await self._require().drain(node)

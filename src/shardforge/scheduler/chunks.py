@@ -17,7 +17,7 @@ from itertools import chain, islice, repeat
 from operator import length_hint
 from typing import Any, Final, TypeVar, overload
 
-from shardforge.scheduler.yielding import breathe, bury, each, hide
+from shardforge.scheduler.yielding import bury, each, hide, yield_point
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ class Chunks(Sequence[T]):
         while chunk := tuple(islice(left, CHUNK)):
             hide(chunk)
             chunks.append(chunk)
-            breathe()
+            yield_point()
         self._count = (len(chunks) - 1) * CHUNK + len(chunks[-1])
         self._hash: int | None = None
 
@@ -132,7 +132,7 @@ def plain_pile(items: Iterable[T] = ()) -> Pile[T]:
 def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
     for chunk in chunks:
         yield chunk
-        breathe()
+        yield_point()
 
 
 def _cut(items: Sequence[T]) -> Iterator[tuple[T, ...]]:
@@ -174,7 +174,7 @@ def in_order(
     runs = []
     while run := sorted(islice(left, SHORT), key=key, reverse=descending):
         runs.append(run)
-        breathe()
+        yield_point()
     return _merged(runs, key, descending)
 
 

@@ -15,7 +15,7 @@ from sys import getsizeof
 from typing import Any, Final, TypeVar
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import ROWS, breathe, bury, each
+from shardforge.scheduler.yielding import ROWS, bury, each, yield_point
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -98,5 +98,5 @@ def key_set(keys: Iterable[K]) -> MutableMapping[K, None]:
     while some := dict.fromkeys(islice(left, ROWS)):
         found.update(some)
         found = roomy(found)
-        breathe()
+        yield_point()
     return found

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _BIN_32: Final = 0xC6
 _FIXARRAY: Final = 0x90
@@ -37,7 +37,7 @@ def _add(plain: Any, parts: list[bytes]) -> None:
         parts.append(_array_head(len(plain)))
         for item in plain:
             _add(item, parts)
-        breathe()
+        yield_point()
     elif isinstance(plain, bytes) and len(plain) >= _BIN_32_BYTES_MIN:
         parts += (bytes((_BIN_32,)) + len(plain).to_bytes(4, "big"), plain)
     else:
@@ -60,7 +60,7 @@ def unpacked(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any]) ->
 
 
 def _plain(data: memoryview) -> Any:
-    breathe()
+    yield_point()
     if len(data) > sliced.PIECE:
         if data[0] in _ARRAYS:
             return [_plain(memoryview(item)) for item in _items(data)]

@@ -20,7 +20,7 @@ from operator import itemgetter, methodcaller
 from typing import Any, Final
 
 from shardforge.scheduler.text_moves import LONG, filled
-from shardforge.scheduler.yielding import breathe, each, on_thread
+from shardforge.scheduler.yielding import each, on_thread, yield_point
 
 PIECE: Final = 1 << 20
 """A value up to this size is copied at once."""
@@ -78,7 +78,7 @@ def part(data: bytes, start: int, end: int) -> bytes:
     pieces: list[bytes] = []
     for at in range(start, end, PIECE):
         pieces.append(data[at : min(at + PIECE, end)])
-        breathe()
+        yield_point()
     return joined(pieces)
 
 
@@ -89,7 +89,7 @@ def encoded(text: str, errors: str = "strict") -> bytes:
     pieces: list[bytes] = []
     for at in range(0, len(text), PIECE):
         pieces.append(text[at : at + PIECE].encode("utf-8", errors))
-        breathe()
+        yield_point()
     return joined(pieces)
 
 
@@ -97,7 +97,7 @@ def slices(data: Any, size: int) -> Iterator[Any]:
     """Text, bytes or a sequence in slices of `size`, with a breath after each."""
     for at in range(0, len(data), size):
         yield data[at : at + size]
-        breathe()
+        yield_point()
 
 
 def grown(pieces: Iterable[str]) -> str:
@@ -144,7 +144,7 @@ def backwards(text: str) -> str:
 def _backwards(text: str) -> Iterator[str]:
     for end in range(len(text), 0, -PIECE):
         yield text[max(end - PIECE, 0) : end][::-1]
-        breathe()
+        yield_point()
 
 
 def decoded(data: bytes) -> str:
@@ -169,7 +169,7 @@ def _decoded(data: bytes) -> Iterator[str]:
             ) from None
         yield piece
         start = end
-        breathe()
+        yield_point()
 
 
 def cut(text: str, start: int, end: int) -> str:
@@ -182,7 +182,7 @@ def cut(text: str, start: int, end: int) -> str:
 def _cut(text: str, start: int, end: int) -> Iterator[str]:
     for at in range(start, end, PIECE):
         yield text[at : min(at + PIECE, end)]
-        breathe()
+        yield_point()
 
 
 def section(value: Any, start: int, end: int) -> Any:
@@ -202,7 +202,7 @@ def run_end(run: re.Pattern[str], text: str, start: int) -> int:
         if end < start + SMALL:
             return end
         start = end
-        breathe()
+        yield_point()
 
 
 def _fewer(characters: Any) -> Any:
@@ -237,7 +237,7 @@ def right_stripped(value: Any, characters: Any) -> Any:
         start = max(end - size, 0)
         if kept := len(value[start:end].rstrip(characters)):
             return section(value, 0, start + kept)
-        breathe()
+        yield_point()
     return value[:0]
 
 
@@ -263,7 +263,7 @@ def text_of(pieces: list[str]) -> str:
         found = pieces.pop(0)
         for piece in pieces:
             found += piece
-            breathe()
+            yield_point()
     pieces.clear()
     return found
 
@@ -302,7 +302,7 @@ def fields(text: str, separator: str) -> Iterator[list[str]]:
             if end < 0:
                 return
             start = end + len(separator)
-        breathe()
+        yield_point()
     yield text[start:].split(separator)
 
 
@@ -327,7 +327,7 @@ def between(texts: Iterable[str], separator: str) -> Iterator[str]:
         yield before
         yield text
         before = separator
-        breathe()
+        yield_point()
 
 
 def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
@@ -339,7 +339,7 @@ def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
         some[-1] = some[-1][: len(some[-1]) - left]
         yield new.join(some)
         start += size - left
-        breathe()
+        yield_point()
     yield text[start:].replace(old, new)
 
 
@@ -348,7 +348,7 @@ def count(data: Any, sought: Any) -> int:
     found = 0
     for start in range(0, len(data), PIECE):
         found += data.count(sought, start, start + PIECE)
-        breathe()
+        yield_point()
     return found
 
 
@@ -363,7 +363,7 @@ def find(data: Any, sought: Any, start: int = 0) -> int:
         if found >= 0:
             return found
         start += PIECE
-        breathe()
+        yield_point()
     found = data.find(sought, start)
     return found
 
@@ -382,5 +382,5 @@ def _find_long(data: Any, sought: Any, start: int) -> int:
             start, fitting = found - at, 0
         fitting += len(piece)
         at = (at + len(piece)) % len(sought)
-        breathe()
+        yield_point()
     return -1

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ctypes import POINTER, byref, c_int, c_ssize_t, c_uint32, c_void_p, py_object, pythonapi
 from typing import Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _ASCII: Final = 0x7F
 _LATIN1: Final = 0xFF
@@ -70,7 +70,7 @@ def _widened(text: c_void_p, length: int, room: int, widest: int) -> c_void_p:
     try:
         for at in range(0, length, _AT_ONCE):
             _copy(made, at, text, at, min(_AT_ONCE, length - at))
-            breathe()
+            yield_point()
         going = text
     finally:
         _release(going)

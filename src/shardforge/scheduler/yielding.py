@@ -1,16 +1,16 @@
 """Turns of the event loop, given up from the middle of synchronous work.
 
 Everything of a node shares one event loop, so a statement that computes for a second would silence every other session
-and the heartbeats. Work that may take long calls `breathe()` now and then, however deep in functions it is. When the
-turn has lasted long enough, the others have theirs. A cancellation or a time-out is raised there.
+and the heartbeats. Work that may take long calls `yield_point()` now and then, however deep in functions it is. When
+the turn has lasted long enough, the others have theirs. A cancellation or a time-out is raised there.
 
     result = await paced(coroutine)     # what runs in it may breathe
 
 Others run amid a function that breathes. So only work that shares nothing half changed does: reading a statement, its
 binding and planning, and expressions.
 
-Only a server's process has a clock for this (`adapters/pacing.py`). In other programs and in the simulator `breathe`
-does nothing, and `Run.breathe` yields by counting rows, so that a run can be repeated.
+Only a server's process has a clock for this (`adapters/pacing.py`). In other programs and in the simulator
+`yield_point` does nothing, and `Run.yield_point` yields by counting rows, so that a run can be repeated.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ WIDE_ROW = 64
 class Pacer:
     """What gives out turns. By this one, every turn lasts as long as its work."""
 
-    def paced(self, coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        """See `paced`."""
+    def preemptible(self, coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        """See `preemptible`."""
         return coroutine
 
     def tried(self, function: Callable[..., T], *args: Any) -> T:
@@ -49,8 +49,8 @@ class Pacer:
         """See `due`."""
         return False
 
-    def breathe(self) -> None:
-        """See `breathe`."""
+    def yield_point(self) -> None:
+        """See `yield_point`."""
 
     def next_turn(self) -> Awaitable[None]:
         """See `next_turn`."""
@@ -91,14 +91,14 @@ def use(pacer: Pacer) -> None:
     _pacer = pacer
 
 
-def paced(coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+def preemptible(coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """The coroutine, in which synchronous work may breathe."""
-    return _pacer.paced(coroutine)
+    return _pacer.preemptible(coroutine)
 
 
-def in_turns(function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
+def run_preemptible(function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
     """`function(*args)`, which may breathe."""
-    return _pacer.paced(_called(function, args))
+    return _pacer.preemptible(_called(function, args))
 
 
 async def _called(function: Callable[..., T], args: tuple[Any, ...]) -> T:
@@ -120,9 +120,9 @@ def due() -> bool:
     return _pacer.due()
 
 
-def breathe() -> None:
+def yield_point() -> None:
     """Let the others have their turns, if this one has lasted long enough. Raises: CancelledError, DeclinedError."""
-    _pacer.breathe()
+    _pacer.yield_point()
 
 
 def next_turn() -> Awaitable[None]:
@@ -131,7 +131,7 @@ def next_turn() -> Awaitable[None]:
 
 
 def on_thread(function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)`, which lets the interpreter go, while the others have their turns. Raises: as `breathe`."""
+    """`function(*args)`, which lets the interpreter go, while the others have their turns. Raises: as `yield_point`."""
     return _pacer.on_thread(function, *args)
 
 
@@ -151,7 +151,7 @@ def may_wait() -> bool:
 
 
 def waits(awaited: Any) -> bool:
-    """Let the others run until what a coroutine has yielded is there; False, and nothing done, outside `paced`.
+    """Let the others run until what a coroutine has yielded is there; False, and nothing done, outside `preemptible`.
 
     Raises: CancelledError.
     """
@@ -180,7 +180,7 @@ class _Breathing:
 def _portions(rows: Iterator[T]) -> Iterator[list[T]]:
     while some := list(islice(rows, ROWS)):
         yield some
-        _pacer.breathe()
+        _pacer.yield_point()
 
 
 def hide(values: Sequence[Any]) -> None:
@@ -220,7 +220,7 @@ def parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
 def _parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
     for start in range(0, len(rows), ROWS):
         yield rows[start : start + ROWS]
-        _pacer.breathe()
+        _pacer.yield_point()
 
 
 class DeclinedError(Exception):

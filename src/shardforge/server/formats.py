@@ -8,7 +8,7 @@ from typing import Any
 
 from shardforge.errors import NetworkError, QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.registry import (
@@ -118,7 +118,7 @@ def decoded(values: Sequence[bytes | None], decoders: Sequence[Decoder]) -> list
         for place, raw in enumerate(values):
             found.append(None if raw is None else decoders[place](raw))
             if (raw is not None and len(raw) > LARGE_BYTES) or place & 255 == 255:
-                breathe()
+                yield_point()
     except (ValueError, IndexError, ArithmeticError) as error:
         raise QueryError(f"incorrect binary data format in bind parameter {len(found) + 1}", "22P03") from error
     return found

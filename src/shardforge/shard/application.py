@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.command import (
     NOTHING_APPLIED,
     WINDOW_RECORD,
@@ -403,7 +403,7 @@ class Application:
             if data is None:
                 return None
             found.append(data)
-            breathe()
+            yield_point()
         return sliced.joined(found)
 
     def _begin(self, command: Begin) -> Outcome:

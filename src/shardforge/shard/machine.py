@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import Entry
-from shardforge.scheduler.yielding import in_turns, on_thread
+from shardforge.scheduler.yielding import on_thread, run_preemptible
 from shardforge.shard.application import Application, Prepared, nothing_prepared
 from shardforge.shard.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.description import described, is_sealed
@@ -166,7 +166,7 @@ class StateMachine:
     ) -> list[Outcome]:
         """The same, while others have their turns. Many megabytes are written on a thread, a step at a time."""
         if assembles(commands) or self.engine.has_large_values:  # a Resolve may read a large intent
-            outcomes = await in_turns(self._compute, application, index, commands)
+            outcomes = await run_preemptible(self._compute, application, index, commands)
         else:
             outcomes = self._compute(application, index, commands)
         writes = application.finish(index)
@@ -292,7 +292,7 @@ class StateMachine:
         self._pins.close()
         self._with.cache_memory.leave(self.cache)
         self._log.close()
-        await in_turns(on_thread, self.engine.close)  # it may wait for a compaction
+        await run_preemptible(on_thread, self.engine.close)  # it may wait for a compaction
 
 
 def _is_large(writes: Sequence[Write]) -> bool:

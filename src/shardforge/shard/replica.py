@@ -28,7 +28,7 @@ from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
 from shardforge.scheduler.packing import packed
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Collect,
@@ -221,7 +221,7 @@ class Replica(GroupMember):
             if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
                 await asyncio.sleep(0)
             elif size > STEP_BYTES:
-                self._propose(proposals, await in_turns(packed, [proposal.command for proposal in proposals]))
+                self._propose(proposals, await run_preemptible(packed, [proposal.command for proposal in proposals]))
                 await asyncio.sleep(0)
             elif proposals:
                 self._propose(proposals, encode([proposal.command for proposal in proposals]))
@@ -414,7 +414,7 @@ class Replica(GroupMember):
         since_us = self._now_us()
         opened = await self._blocking.run(lambda: fork(self.files, found, self.engine))
         span, begins = found.child.span, found.leader == self._with.node
-        clean = begins and not await in_turns(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
+        clean = begins and not await run_preemptible(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
         leads = clean and self.leader_term == entry.term
         self._apply(entry, found)
         self.descriptor = found.parent

@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.yielding import each, in_turns
+from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
@@ -39,7 +39,7 @@ async def sweep_step(
 
     Raises: StorageError.
     """
-    keys, resume = await in_turns(_garbage, replica, start, horizon, pairs_max)
+    keys, resume = await run_preemptible(_garbage, replica, start, horizon, pairs_max)
     for at in range(0, len(keys), 2 * pairs_max):
         await _ordered(replica, Collect(keys[at : at + 2 * pairs_max], horizon, deletions_since))
     return len(keys), resume
@@ -47,7 +47,7 @@ async def sweep_step(
 
 def _garbage(replica: Replica, start: bytes, horizon: Timestamp, pairs_max: int) -> mvcc.Garbage:
     end = replica.descriptor.span.end
-    keys, resume = mvcc.garbage(Outline(replica.engine), start, end, horizon, pairs_max, in_turns=True)
+    keys, resume = mvcc.garbage(Outline(replica.engine), start, end, horizon, pairs_max, run_preemptible=True)
     others = [key for key in each(keys) if not is_stone(mvcc.key_of(key), horizon // STONES_US)]
     if is_much(len(others), pairs_max):
         keys = others

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from shardforge.scheduler.yielding import ROWS, breathe
+from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.rocksdb.large_values import is_stub, stub_of
@@ -94,7 +94,7 @@ def _amount(pairs: Iterable[Pair], owns: Owns) -> Amount:
     before = b""
     for number, (key, value) in enumerate(pairs, 1):
         if not number % ROWS:
-            breathe()
+            yield_point()
         if owns is None or owns(key[1:]):
             large = stub_of(value) if is_stub(value) else None
             rows += key[:-_SUFFIX] != before and key[-1] & 1  # the newest version is no tombstone
@@ -117,7 +117,7 @@ def _samples(engine: Engine, start: bytes, end: bytes, owns: Owns, width: int) -
     while level:
         large: list[_Stretch] = []
         for stretch in level:
-            breathe()
+            yield_point()
             pairs = list(islice(engine.scan_stubs(stretch.start, stretch.end), _RUN + 1))
             if len(pairs) > _RUN:
                 first, last = (

@@ -59,7 +59,7 @@ class Gaps:
             else:
                 self._note(Gap(start, first or end, timestamp), reverse=False)
 
-        return mvcc.scan(reader, low, high, timestamp, reverse=reverse, passed=passed, in_turns=True)
+        return mvcc.scan(reader, low, high, timestamp, reverse=reverse, passed=passed, run_preemptible=True)
 
     def _note(self, gap: Gap, *, reverse: bool) -> None:
         """Remember a gap that was just found, unless it may have rows that the reader did not see."""

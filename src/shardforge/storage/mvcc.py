@@ -29,7 +29,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.scheduler.yielding import ROWS, breathe
+from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.storage.engine import Outline, Pair, Reader, Write
 from shardforge.storage.old_versions import needed_pairs
 
@@ -306,16 +306,16 @@ def scan(
     *,
     reverse: bool = False,
     passed: Callable[[bytes | None], None] | None = None,
-    in_turns: bool = False,
+    run_preemptible: bool = False,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     """(key, version timestamp, value) of each key that a reader at `timestamp` sees, in key order.
 
     `passed` is told when many versions came first: of the first key that this or a later reader sees, or None.
-    `in_turns`: others may run while it passes many versions, as those of deleted rows.
+    `run_preemptible`: others may run while it passes many versions, as those of deleted rows.
     """
     if reverse:
-        return _scan_backwards(reader, start, end, timestamp, passed, in_turns)
-    return _scan_forwards(reader, start, end, timestamp, passed, in_turns)
+        return _scan_backwards(reader, start, end, timestamp, passed, run_preemptible)
+    return _scan_forwards(reader, start, end, timestamp, passed, run_preemptible)
 
 
 def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
@@ -328,7 +328,7 @@ def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
         if left < 0 or len(found) >= rows_max:
             return found, True
         if not len(found) % ROWS:
-            breathe()
+            yield_point()
     return found, False
 
 
@@ -338,7 +338,7 @@ def _scan_forwards(
     end: bytes,
     timestamp: int,
     passed: Callable[[bytes | None], None] | None,
-    in_turns: bool,
+    run_preemptible: bool,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     seen = _pack_u64(_TOP - (timestamp << 1 | 1))
     unpack = _unpack_u64
@@ -347,8 +347,8 @@ def _scan_forwards(
     low, high = history_span(start, end)
     for engine_key, value in needed_pairs(reader, low, high, seen, reverse=False):
         looked += 1
-        if in_turns and not looked % LOOKED_AT_ONCE:
-            breathe()
+        if run_preemptible and not looked % LOOKED_AT_ONCE:
+            yield_point()
         key = engine_key[1:-8]
         if key == done:
             continue
@@ -379,7 +379,7 @@ def _scan_backwards(
     end: bytes,
     timestamp: int,
     passed: Callable[[bytes | None], None] | None,
-    in_turns: bool,
+    run_preemptible: bool,
 ) -> Iterator[tuple[bytes, int, bytes]]:
     seen = _pack_u64(_TOP - (timestamp << 1 | 1))
     current, suffix, row = b"", b"", b""  # the newest visible version of the key at hand
@@ -387,8 +387,8 @@ def _scan_backwards(
     low, high = history_span(start, end)
     for engine_key, value in needed_pairs(reader, low, high, seen, reverse=True):
         looked += 1
-        if in_turns and not looked % LOOKED_AT_ONCE:
-            breathe()
+        if run_preemptible and not looked % LOOKED_AT_ONCE:
+            yield_point()
         key = engine_key[1:-8]
         if key != current:
             if suffix and suffix[-1] & 1:
@@ -554,13 +554,13 @@ class Garbage(NamedTuple):
 
 
 def garbage(
-    reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: int = 10_000, *, in_turns: bool = False
+    reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: int = 10_000, *, run_preemptible: bool = False
 ) -> Garbage:
     """Find versions that no reader at or after `horizon` sees, looking at up to `pairs_max` pairs.
 
     Of each key's versions at or before the horizon only the newest stays, and not even that if it is
     a tombstone. The caller removes the keys and goes on from `resume`. The last key is looked at whole.
-    `in_turns`: others may run meanwhile.
+    `run_preemptible`: others may run meanwhile.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []
@@ -573,8 +573,8 @@ def garbage(
                 return Garbage(keys, key)
             current, settled = key, False
         looked += 1
-        if in_turns and not looked % LOOKED_AT_ONCE:
-            breathe()
+        if run_preemptible and not looked % LOOKED_AT_ONCE:
+            yield_point()
         if engine_key[-8:] < visible or not start <= key < end:
             continue
         if settled or not engine_key[-1] & 1:

@@ -32,7 +32,7 @@ from shardforge.errors import ConsensusError, TransactionError, disk_full, seria
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.chunks import plain_pile
 from shardforge.scheduler.keytables import KEYS_MAX
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.weights import fits_one_command, size_of
@@ -160,8 +160,8 @@ class CommitProcess:
             await self._split_streamed(self._transaction.streamed)
         self._choose_anchor()
         for part in self._parts:
-            written = await in_turns(keys_of, part.writes)
-            commit = await in_turns(part.large_commit, self._transaction.id, self._transaction.floor, written)
+            written = await run_preemptible(keys_of, part.writes)
+            commit = await run_preemptible(part.large_commit, self._transaction.id, self._transaction.floor, written)
             await unresolved_gone(part.participant, written)
             self._open_commit(part, commit)
             keys = commit.keys

@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError, QueryError, StorageError, disk_ful
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, paced
+from shardforge.scheduler.yielding import bury, preemptible
 from shardforge.shard.command import Clear, Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
@@ -288,7 +288,7 @@ class Coordinator:
         process = CommitProcess(self, transaction)
         if process.large:
             self.committing_large.add(transaction.id)
-        await (paced(process.run()) if process.large else process.run())
+        await (preemptible(process.run()) if process.large else process.run())
 
     def alive(self, txn: TxnId) -> bool:
         """Whether the transaction's intents are this coordinator's business."""
@@ -296,7 +296,7 @@ class Coordinator:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run what ends a commit in the background."""
-        self._keep(asyncio.create_task(paced(work)))
+        self._keep(asyncio.create_task(preemptible(work)))
 
     def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
@@ -353,7 +353,7 @@ class Coordinator:
         locks = transaction.locks
         if len(locks) > LOCKS_A_TURN:
             transaction.locks = KeyTable()
-            transaction.unlocking = asyncio.create_task(paced(_released(locks, transaction.id)))
+            transaction.unlocking = asyncio.create_task(preemptible(_released(locks, transaction.id)))
             self._keep(transaction.unlocking)
         elif locks:
             txn = transaction.id

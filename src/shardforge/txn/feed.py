@@ -22,7 +22,7 @@ from typing import NamedTuple
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import bury, each, in_turns, next_turn, parts
+from shardforge.scheduler.yielding import bury, each, next_turn, parts, run_preemptible
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -151,7 +151,7 @@ class Feed:
         if not self._scan_due:
             left, self._hints = self._hints, []  # commits leave new ones meanwhile
             try:
-                due, left = await in_turns(_divided, left, self.position, until)
+                due, left = await run_preemptible(_divided, left, self.position, until)
             finally:
                 self._hints += left
             return due, until
@@ -182,7 +182,7 @@ class Feed:
                 count += 1
                 if count > 2 * self._hints_max and len(found) > 1:  # a transaction is never cut
                     count, until = _keep_first(found, count, self._hints_max)
-        return await in_turns(_in_order, found), until
+        return await run_preemptible(_in_order, found), until
 
     async def _versions(self, start: bytes, end: bytes, until: Timestamp) -> AsyncIterator[tuple[bytes, Timestamp]]:
         """(key, timestamp) of versions after where the feed stands, each once, by whichever nodes lead the shards."""
@@ -328,12 +328,12 @@ class NetChanges:
                 continue
             places, reached = await feed._places(resolved)
             try:
-                await in_turns(self._note, places)
+                await run_preemptible(self._note, places)
             except BaseException:
                 feed.doubt(reached)  # the feed has handed them out, and has to find them again
                 raise
             feed._advance(reached)
-        found = Net(await in_turns(Pile, each(self._keys)), Pile(), Pile())
+        found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile())
         for number, key in enumerate(found.keys):
             if not number % KEYS_A_TURN:
                 await next_turn()

@@ -178,12 +178,12 @@ class FollowedShard(Participant):
         return None
 
     def open_scan(
-        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, in_turns: bool = False
+        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, run_preemptible: bool = False
     ) -> Iterator[tuple[bytes, int, bytes]]:
-        """(key, timestamp, value) in key order, of the state at this call. `in_turns`: as a participant's."""
+        """(key, timestamp, value) in key order, of the state at this call. `run_preemptible`: as a participant's."""
         engine = self.engine_at(timestamp)
-        reader = InTurns(engine) if in_turns else engine
-        return self.whole(mvcc.scan(reader, start, end, timestamp, reverse=reverse, in_turns=in_turns))
+        reader = InTurns(engine) if run_preemptible else engine
+        return self.whole(mvcc.scan(reader, start, end, timestamp, reverse=reverse, run_preemptible=run_preemptible))
 
     def view(self) -> Snapshot:
         """The engine's state now, for `scan_view`."""
@@ -196,7 +196,7 @@ class FollowedShard(Participant):
         assert isinstance(view, KeptView), "made by `view`"
         if timestamp < view.kept_from:
             raise too_old()
-        return self.whole(mvcc.scan(view, start, end, timestamp, reverse=reverse, in_turns=True))
+        return self.whole(mvcc.scan(view, start, end, timestamp, reverse=reverse, run_preemptible=True))
 
     def open_keys(self, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
         """The engine's keys of a span of versions, of the state at this call."""

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
-from shardforge.scheduler.yielding import in_turns, paced
+from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.application import Prepared, nothing_prepared
 from shardforge.shard.command import (
     WINDOW_RECORD,
@@ -290,7 +290,7 @@ class Participant:
         assert self._engine is not None, "asked of a shard that is led here"
         cache, view = self._cache, self._engine.snapshot()
         as_of = cache.writes
-        found = await paced(_version_at(view, key, timestamp))
+        found = await preemptible(_version_at(view, key, timestamp))
         entry = ABSENT if found is None else (found.timestamp, found.value)
         if timestamp == INFINITY:
             cache.fill(key, entry, as_of)
@@ -344,14 +344,14 @@ class Participant:
         return self.pending.visible(key, timestamp)
 
     def open_scan(
-        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, in_turns: bool = False
+        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, run_preemptible: bool = False
     ) -> Iterator[tuple[bytes, int, bytes]]:
         """(key, timestamp, value) in key order, of the state at this call.
 
-        `in_turns`: the caller does not mind that others run while a large value is read.
+        `run_preemptible`: the caller does not mind that others run while a large value is read.
         """
         assert self._engine is not None, "asked of a shard that is led here"
-        reader = InTurns(self._engine) if in_turns else self._engine
+        reader = InTurns(self._engine) if run_preemptible else self._engine
         return self.replica.gaps.scan(reader, start, end, timestamp, reverse=reverse)
 
     def view(self) -> Snapshot:
@@ -455,7 +455,7 @@ class Participant:
         span = self.descriptor.span
         if self.remote is None:
             assert self._engine is not None, "it is led here"
-            found = await in_turns(list, mvcc.records(Sparse(self._engine), span.start, span.end))
+            found = await run_preemptible(list, mvcc.records(Sparse(self._engine), span.start, span.end))
         else:
             pairs = await self.remote.pairs(b"c" + span.start, b"c" + span.end)
             found = [mvcc.as_record(key, data) for key, data in pairs]

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, paced
+from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.command import Intent, decode_intent, intent_at
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
@@ -206,7 +206,7 @@ async def settled_part(
         if owners:
             descriptor = participant.descriptor
             try:
-                low, high = await paced(_add_intents(participant, low, high, intents, reverse=reverse))
+                low, high = await preemptible(_add_intents(participant, low, high, intents, reverse=reverse))
             except StaleSpanError:
                 await moved(participant)
                 continue
@@ -278,7 +278,7 @@ async def scan_span(
         async for chunk in _merged(pages, overlay, reverse=reverse):
             yield chunk
         return
-    versions = participant.open_scan(start, end, timestamp, reverse=reverse, in_turns=True)
+    versions = participant.open_scan(start, end, timestamp, reverse=reverse, run_preemptible=True)
     rows: Iterator[tuple[bytes, bytes]] = ((key, value) for key, _, value in versions)
     if overlay:
         rows = _merge(rows, sorted(overlay.items(), reverse=reverse), reverse=reverse)

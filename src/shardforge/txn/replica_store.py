@@ -38,7 +38,7 @@ class ReplicaTransaction(Transaction):
         shard, _, high = self._coordinator.router.part(start, end)
         if high < end:
             return None
-        found = shard.open_scan(start, end, self.snapshot, reverse=reverse, in_turns=True)
+        found = shard.open_scan(start, end, self.snapshot, reverse=reverse, run_preemptible=True)
         return [(key, value) for key, _, value in islice(found, limit)]
 
 

@@ -19,7 +19,7 @@ from shardforge.errors import QueryError, TransactionError, serialization_failur
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.chunks import plain_pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import breathe, bury, each
+from shardforge.scheduler.yielding import bury, each, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
@@ -550,7 +550,7 @@ class Transaction:
         writes, locks = self._savepoints[savepoint]
         self.writes.undo_to(writes)
         while len(self.lock_log) > locks:
-            breathe()
+            yield_point()
             key, before = self.lock_log.pop()
             now = self.locks.get(key)
             if now is None:

@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import in_order, plain_pile
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
-from shardforge.scheduler.yielding import breathe, bury_tree, each, parts
+from shardforge.scheduler.yielding import bury_tree, each, parts, yield_point
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
@@ -194,7 +194,7 @@ class WriteBuffer:
         """Take back every write made after `position`."""
         undo = self._undo or []
         while len(undo) > position:
-            breathe()
+            yield_point()
             key, existed, value = undo.pop()
             self.changes += 1
             self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # as `set` has counted it
@@ -255,7 +255,7 @@ class WriteBuffer:
         view: KeyTable[Before] = KeyTable()
         if self.hidden:
             for key, before in self.hidden.items():
-                breathe()
+                yield_point()
                 view[key] = before
         self._views.append(view)
         return view

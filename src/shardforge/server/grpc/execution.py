@@ -144,7 +144,7 @@ async def _joined(pieces: Sequence[bytes]) -> bytes:
     async def work() -> bytes:
         return sliced.joined(pieces)
 
-    return await yielding.paced(work())
+    return await yielding.preemptible(work())
 
 
 async def _transaction(
@@ -248,7 +248,7 @@ class _Run:
 
         Returns a QueryResult, in pieces.
         """
-        return await self._guarded(sql, lambda: yielding.paced(self._whole(sql, values, budget, own=own)))
+        return await self._guarded(sql, lambda: yielding.preemptible(self._whole(sql, values, budget, own=own)))
 
     async def _whole(self, sql: str, values: Sequence[Parameter], budget: Budget, *, own: bool) -> list[bytes]:
         session, loop = self._session, asyncio.get_running_loop()

@@ -101,7 +101,7 @@ async def _paced(kind: type[Message], work: Callable[[], T]) -> T:
         return work()
 
     try:
-        return await yielding.paced(worked())
+        return await yielding.preemptible(worked())
     except (DecodeError, UnicodeDecodeError):
         raise no_request(kind) from None
 
@@ -140,7 +140,7 @@ def _parameter(data: bytes, field: _Field) -> Parameter:
 def _fields(data: bytes, start: int, end: int) -> Iterator[_Field]:
     """The fields of a message that stands there. Raises: DecodeError."""
     while start < end:
-        yielding.breathe()
+        yielding.yield_point()
         tag, at = _varint(data, start, end)
         wire_type = tag & 7
         stop = at

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types import oids
@@ -136,7 +136,7 @@ class ResultWriter:
         makers, size, pieces = self._makers, 0, self._pieces
         for row in rows:
             values = [NULL if v is None else make(v) for v, make in zip(row, makers, strict=True)]
-            breathe()
+            yield_point()
             if list in map(type, values):
                 row_pieces = delimited(_ROWS, _row_in_pieces(values))
                 size += sum(map(len, row_pieces))

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.server.formats import IN_PIECES, LARGE_BYTES
 from shardforge.server.pgwire.routines import source_of
 
@@ -92,7 +92,7 @@ def data_rows(rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], 
         cells += columns
         if cells > CELLS_AT_ONCE:
             cells = 0
-            breathe()
+            yield_point()
         pieces.append(b"D")
         place = len(pieces)
         pieces.append(count)
@@ -114,7 +114,7 @@ def data_rows(rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], 
                     data = encode(value[start : start + LARGE_BYTES])
                     length += len(data)
                     pieces.append(data)
-                    breathe()
+                    yield_point()
                 size += length
                 pieces[at] = length.to_bytes(4, "big")
             else:

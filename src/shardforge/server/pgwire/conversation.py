@@ -322,7 +322,7 @@ class Conversation:
                 except yielding.DeclinedError:
                     declined = True
             if declined:
-                done = await yielding.in_turns(handler, body)
+                done = await yielding.run_preemptible(handler, body)
         if not done:
             await self._carry_out(kind, body)
 
@@ -333,10 +333,10 @@ class Conversation:
             if self._extended.is_brief(name):
                 await self._execute(name, rows_max)
             else:
-                await yielding.paced(self._execute(name, rows_max))
+                await yielding.preemptible(self._execute(name, rows_max))
         elif kind == QUERY:
             large = len(body) > LARGE_BYTES
-            text = await yielding.in_turns(frontend.read_query, body) if large else frontend.read_query(body)
+            text = await yielding.run_preemptible(frontend.read_query, body) if large else frontend.read_query(body)
             await self._simple_query(text)
             self._ready()
         elif kind == SYNC:
@@ -346,9 +346,9 @@ class Conversation:
         elif kind == CLOSE:
             await self._extended.close(*frontend.read_target(body))
         elif kind == BIND:
-            await yielding.paced(self._extended.bind(body))
+            await yielding.preemptible(self._extended.bind(body))
         elif kind == FUNCTION_CALL:
-            for piece in await yielding.paced(answer_call(self.session, self._parameters, body)):
+            for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self._ready()
         elif kind == NAMES and self._asides is not None:
@@ -447,7 +447,7 @@ class Conversation:
         session.begin_statement(text)
         known = self._known(text)
         if known is None or not self._run_now(known):
-            await yielding.paced(self._script(text))
+            await yielding.preemptible(self._script(text))
         await self._finish_batch()
 
     def _known(self, text: str) -> Prepared | None:

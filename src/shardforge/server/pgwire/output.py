@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
@@ -218,7 +218,7 @@ class Output:
         """Queue DataRow messages; `described`: behind a RowDescription."""
         pieces = [shape.description] if described else []
         self._size += (len(shape.description) if described else 0) + backend.data_rows(rows, shape.encoders, pieces)
-        self._pieces += pieces  # all or none: a large row may be declined (`turns.tried`)
+        self._pieces += pieces  # all or none: a large row may be declined (`yielding.tried`)
 
     async def rows(self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int]) -> None:
         """DataRow messages."""
@@ -228,7 +228,7 @@ class Output:
         at_once = max(1, backend.CELLS_AT_ONCE // max(1, len(columns)))
         for start in range(0, len(rows), at_once):
             if start:
-                breathe()  # a client that reads fast never makes this wait
+                yield_point()  # a client that reads fast never makes this wait
             self.add_rows(rows[start : start + at_once], shape)
             if self._size > WRITE_BYTES:
                 await self.drained()

@@ -520,7 +520,7 @@ class RemoteConversation(Conversation):
 
     async def _simple_query(self, text: str) -> None:
         self._check_text()
-        known = self.session.cached(text) or await yielding.in_turns(self._prepared, text)
+        known = self.session.cached(text) or await yielding.run_preemptible(self._prepared, text)
         if known is None or known.parameter_types or not self._remote.takes(known):
             raise LeaderNeededError
         self._bound, self._portal_here = None, False

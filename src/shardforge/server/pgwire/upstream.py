@@ -17,7 +17,7 @@ from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.scheduler.packing import packed
 from shardforge.scheduler.sliced import gathered
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP, USE
@@ -328,7 +328,7 @@ class Upstream(asyncio.Protocol):
 
     async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         """See `Leader`. Cancelled, it has the leader's work cancelled too, and ends when that has ended."""
-        body = await in_turns(packed, step, self._number()) if is_large(step) else self._number() + encode(step)
+        body = await run_preemptible(packed, step, self._number()) if is_large(step) else self._number() + encode(step)
         if self.lost:
             raise LeaderLostError(asked=False)
         given_up, found = False, b""

@@ -17,7 +17,7 @@ from msgspec import Struct
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Network
-from shardforge.scheduler.yielding import DeclinedError, in_turns, tried
+from shardforge.scheduler.yielding import DeclinedError, run_preemptible, tried
 from shardforge.shard.command import Begin, Command, Outcome, Run
 from shardforge.shard.host import Host
 from shardforge.shard.remote import calls
@@ -161,7 +161,7 @@ class ShardService:
         return None
 
     async def _read_in_turns(self, replica: Replica, call: Call) -> Answer:
-        answer = await in_turns(self._read, replica, call)
+        answer = await run_preemptible(self._read, replica, call)
         return self._unfit(replica, call.head) or answer  # a split meanwhile may have taken some of it
 
     def _read(self, replica: Replica, call: Call) -> Answer:

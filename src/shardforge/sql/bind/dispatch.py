@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Expression
 
@@ -32,7 +32,7 @@ def binds(*names: str) -> Callable[[Handler], Handler]:
 
 def bind(scope: Scope, node: Node) -> Expression:
     """The bound form of an expression node `{"A_Expr": {...}}`."""
-    breathe()
+    yield_point()
     for name, inner in node.items():
         handler = _handlers.get(name)
         if handler is None:

@@ -8,7 +8,7 @@ from dataclasses import fields, is_dataclass, replace
 from itertools import chain
 from typing import Any, get_args
 
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
 
@@ -47,7 +47,7 @@ def _collect(value: Any, found: list[Any]) -> None:
     if names is not None:
         found.append(value)
         if not len(found) % 256:
-            breathe()
+            yield_point()
         for name in names:
             if (inner := getattr(value, name)) is not None:
                 _collect(inner, found)
@@ -105,7 +105,7 @@ def rewrite(expression: Any, change: Callable[[Any], Any]) -> Any:
 
     `change` returns None to leave a node and go on inside it. Subqueries' own trees are not entered.
     """
-    breathe()
+    yield_point()
     changed = change(expression)
     if changed is not None:
         return changed

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.encodings import decode
 
 _NUMBERED = re.compile(r"\\(?:[0-7]|x[0-9A-Fa-f])")
@@ -38,7 +38,7 @@ def unescaped_bytes(raw: str) -> bytes:
 
 
 def _replacement(match: re.Match[bytes]) -> bytes:
-    breathe()
+    yield_point()
     octal, hexadecimal, other = match.groups()
     if octal:
         return bytes([int(octal, 8) & 0xFF])

@@ -93,7 +93,7 @@ def equal_places(index: Index) -> list[int]:
 
 
 def guard_of(index: Index) -> Index:
-    """The index of the guards of a deferrable key or an exclusion constraint, see `execute.constraints.deferrable_keys`."""
+    """The index of the guards of a deferrable key or an exclusion constraint, see `deferrable_keys`."""
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))

@@ -14,7 +14,7 @@ from typing import Final
 
 from shardforge.ids import Timestamp
 from shardforge.keys import prefix_end
-from shardforge.scheduler.yielding import each, in_turns
+from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.txn.coordinator import (
@@ -83,7 +83,7 @@ async def _markers(
     try:
         horizon = await transaction.read_timestamp()
         async for chunk in transaction.scan(start, prefix_end(start)):
-            found += await in_turns(_decoded, chunk)
+            found += await run_preemptible(_decoded, chunk)
     finally:
         await transaction.rollback()
     return found, horizon

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 
 
@@ -19,7 +19,7 @@ class Referrers:
         self.named = named
         found: dict[int, list[int]] = {}
         for relation in relations:
-            breathe()
+            yield_point()
             for oid in named(relation):
                 found.setdefault(oid, []).append(relation.id)
         self._users = {oid: frozenset(users) for oid, users in found.items()}

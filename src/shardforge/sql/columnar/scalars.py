@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.columnar import functions
@@ -58,7 +58,7 @@ class Scalars:
         return "true" if expression is None else self.compared(expression).sql
 
     def _value(self, expression: Expression) -> Value:
-        breathe()
+        yield_point()
         known = self.constant(expression)
         if known is not None:
             return literal(known.value, known.type)

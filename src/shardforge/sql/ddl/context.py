@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, TransactionError, unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
@@ -373,7 +373,7 @@ class Ddl:
         writes: dict[bytes, bytes | None] = {}
         taken: dict[bytes, Descriptor] = {}
         for change in changes:
-            breathe()
+            yield_point()
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
             new = change.descriptor
@@ -405,7 +405,7 @@ class Ddl:
         """Let nobody else change these objects, or drop the schemas and roles that they begin to name."""
         held = self.ctx.lock_owner.held
         for change in changes:
-            breathe()
+            yield_point()
             read, new = self.current(change, self._read), change.descriptor
             known = read or self.current(change)
             if known is not None and not held.get(lock_key(change.kind, change.id, self.database_id), 0) & EXCLUSIVE:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from shardforge.errors import unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
@@ -163,7 +163,7 @@ async def _run(ddl: Ddl, statement: Node) -> str:
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     """Carry out a DDL statement in the session's transaction; returns the command tag. `text`: see `Ddl`."""
-    breathe()  # a script may have many, and each copies the catalog's indexes
+    yield_point()  # a script may have many, and each copies the catalog's indexes
     attempts = 0
     while True:
         ddl, read = Ddl(ctx, text, repeated=True), ctx.catalog

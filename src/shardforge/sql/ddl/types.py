@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.typenames import WrittenType, type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
@@ -59,7 +59,7 @@ def column_type(ddl: Ddl, node: Node, column: str) -> WrittenType:
 
 def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
     """0A000 unless a table can have values of the type."""
-    breathe()
+    yield_point()
     found = type_by_oid(oid)
     row = ddl.catalog.row_type(found.element or oid)
     if not supported(oid):

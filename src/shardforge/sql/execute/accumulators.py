@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row
@@ -180,7 +180,7 @@ class _Collected:
     def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:
         found, wanted, direct = self._found, self._filter, self._direct
         for row in rows:
-            breathe()
+            yield_point()
             if wanted is not None and not wanted(row, ctx):
                 continue
             values = [argument(row, ctx) for argument in self._arguments]
@@ -197,7 +197,7 @@ class _Collected:
         given: Row | None = None
         for rows in state.ordered():
             for _, identity, values, given in rows:  # noqa: B007 - those of any row are those of the group
-                breathe()
+                yield_point()
                 if not self._distinct or identity != last:
                     last = identity
                     result = found.step(result, *values)
@@ -234,7 +234,7 @@ class _Hypothetical:
 
     def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:
         for row in rows:
-            breathe()
+            yield_point()
             if self._filter is None or self._filter(row, ctx):
                 state.rows.append(([order(row, ctx) for order in self._order], self._direct.of_row(row, ctx)))
         return state
@@ -246,7 +246,7 @@ class _Hypothetical:
         for rows in state.ordered():
             count += len(rows)
             for key, given in rows:
-                breathe()
+                yield_point()
                 if wanted is None:
                     values = self._direct.of_group(given, ctx)
                     wanted = [order(values, ctx) for order in self._probe]

@@ -12,7 +12,7 @@ from contextlib import ExitStack, aclosing
 from typing import Any, Final
 
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, accumulator
@@ -52,12 +52,12 @@ class Aggregate(Operator):
             groupings = [_Groups(self, places, run, accounts.enter_context(Account(run))) for places in self._sets]
             async with aclosing(self._source.batches(run)) as source:
                 async for batch in source:
-                    await run.breathe(len(batch))
+                    await run.yield_point(len(batch))
                     for groups in groupings:
                         groups.add(batch)
             for groups in groupings:
                 for rows in groups.finished():
-                    await run.breathe(len(rows))
+                    await run.yield_point(len(rows))
                     yield rows
 
     def masks(self, places: Sequence[int]) -> Row:
@@ -143,7 +143,7 @@ class _Groups:
             key = self._identity(value)
             first.setdefault(key, value)
             divided[key].append(row)
-        breathe()
+        yield_point()
         return {key: (first[key], rows) for key, rows in divided.items()}
 
     def _identity(self, values: Row) -> Row:
@@ -175,7 +175,7 @@ class _Groups:
         calls, run, masks = self._operator.calls, self._run, self._operator.masks(self._places)
         out: list[Row] = []
         for values, states in self._found.values():
-            breathe()
+            yield_point()
             out.append((*values, *[call.end(state, run) for call, state in zip(calls, states, strict=True)], *masks))
             if len(out) >= BATCH_ROWS:
                 yield out

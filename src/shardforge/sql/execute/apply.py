@@ -16,7 +16,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
@@ -114,7 +114,7 @@ class Apply(Operator):
         return await self._remembered(run, key)
 
     async def _remembered(self, run: Run, key: tuple[Any, ...]) -> Any:
-        await run.breathe(ROWS_OF_A_RUN)
+        await run.yield_point(ROWS_OF_A_RUN)
         memory: dict[tuple[Any, ...], Any] = run.memo.setdefault(self, {})
         found = memory.get(key, _UNKNOWN)
         if found is _UNKNOWN:
@@ -188,7 +188,7 @@ def quantified(test: Function, row: Row, rows: Sequence[Row], ctx: Any, *, use_o
     """Whether the test holds for some row, or for every one, in three-valued logic."""
     result: bool | None = not use_or
     for inner in rows:
-        breathe()
+        yield_point()
         value: bool | None = test(row + inner, ctx)
         if value is None:
             result = None

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.narrowing import FINDERS, relations_with
@@ -122,7 +122,7 @@ class VirtualScan(Operator):
             try:
                 for row in self._table.rows(context):
                     made.append(tuple(pick((*row, *suffix))))
-                    breathe()
+                    yield_point()
                 return made
             except MustWaitError as must:  # the context keeps what it waits for
                 await must.wait()

@@ -255,7 +255,7 @@ class Run:
         for pending in each(queued):
             transaction.writes.hidden = None
             await pending.work(self)
-            await self.breathe(WRITE_WORK)
+            await self.yield_point(WRITE_WORK)
         transaction.writes.hidden = None
         bury(queued)
 
@@ -267,7 +267,7 @@ class Run:
             if self.has_seen is not None:
                 self.has_seen()
 
-    async def breathe(self, rows: int) -> None:
+    async def yield_point(self, rows: int) -> None:
         """Let other sessions run after much work; a cancellation or time-out takes effect here.
 
         `rows`: as many as would have been read for the work that was done. What blocks the node for longer than an
@@ -280,7 +280,7 @@ class Run:
 
     async def changed(self, rows: int) -> None:
         """Let others run after a portion of changes, and what a large transaction wrote leave the memory."""
-        await self.breathe(WRITE_WORK * rows)
+        await self.yield_point(WRITE_WORK * rows)
         await self.transaction.stream()
 
     def hold_bytes(self, size: int) -> None:

@@ -30,7 +30,7 @@ class CountRows(Operator):
         async with aclosing(run.transaction.count(access.spans((), run))) as counts:
             async for count in counts:
                 total += count
-                await run.breathe(count // KEYS_OF_A_ROW)
+                await run.yield_point(count // KEYS_OF_A_ROW)
         usage.of(access.used).rows_read += total
         if large is not None and total > large.rows_min:
             large.prepare(table)

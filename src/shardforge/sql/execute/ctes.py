@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.dml.rowwriter import picker
@@ -92,7 +92,7 @@ class CteRows:
     async def all(self) -> Iterable[list[Row]]:
         """All batches."""
         while await self._more() is not None:
-            breathe()
+            yield_point()
         return self._kept
 
     async def batches(self) -> Batches:
@@ -185,7 +185,7 @@ async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
                 held.pop(0).close()
             if not working.count:
                 return
-            await run.breathe(working.count + 20)
+            await run.yield_point(working.count + 20)
             plan, last = step, working
     finally:
         for one in held:
@@ -208,11 +208,11 @@ class CteScan(Operator):
         pick, given = self._pick, run.ctes.get(self._name)
         if given is not None:
             for batch in given:
-                breathe()
+                yield_point()
                 if batch:
                     yield [tuple(pick(row)) for row in batch]
             return
         async with aclosing(run.memo[self._name].batches()) as source:
             async for batch in source:
-                breathe()
+                yield_point()
                 yield [tuple(pick(row)) for row in batch]

@@ -12,7 +12,7 @@ from typing import Any
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
 from shardforge.sql.execute.merge_sort import MergeSort
@@ -97,7 +97,7 @@ class Distinct(Operator):
                 async for batch in source:
                     fresh = firsts.of(list(enumerate(batch, number)))
                     number += len(batch)
-                    breathe()
+                    yield_point()
                     if fresh:
                         yield [row for _, row in fresh]
             late = MergeSort(sort_by_first, _NUMBER, sorting.file)
@@ -107,7 +107,7 @@ class Distinct(Operator):
                     late.spill()
                     sorting.release()
             for pairs in late.ordered():
-                await run.breathe(len(pairs))
+                await run.yield_point(len(pairs))
                 yield [row for _, row in pairs]
 
 
@@ -124,11 +124,11 @@ async def _first_rows(run: Run, keys: Keys, operators: Sequence[Operator]) -> Ba
             async with aclosing(operator.batches(run)) as source:
                 async for batch in source:
                     fresh = firsts.of(batch)
-                    breathe()
+                    yield_point()
                     if fresh:
                         yield fresh
         for rows in firsts.others():
-            await run.breathe(len(rows))
+            await run.yield_point(len(rows))
             if rows:
                 yield rows
 
@@ -166,15 +166,15 @@ class SetOperation(Operator):
             async with aclosing(self._right.batches(run)) as source:
                 async for batch in source:
                     counted.count(self._keys(batch))
-                    breathe()
+                    yield_point()
             async with aclosing(self._left.batches(run)) as source:
                 async for batch in source:
                     kept = counted.kept(self._keys(batch), batch)
-                    breathe()
+                    yield_point()
                     if kept:
                         yield kept
             for rows in counted.others():
-                await run.breathe(len(rows))
+                await run.yield_point(len(rows))
                 if rows:
                     yield rows
 

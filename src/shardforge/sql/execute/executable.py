@@ -360,7 +360,7 @@ class Executable:
             for portion in portions(rows):
                 await root.check(portion, run)
                 done += len(portion)
-                await run.breathe(len(portion))
+                await run.yield_point(len(portion))
         except DatabaseError as error:
             if run.failed is not None:
                 blame(done + run.failed, error)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile, frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
@@ -132,14 +132,14 @@ class FrameFinder:
                 bound = self._bound(frame.start, value, start, ctx, is_start=True)
                 while first < total and not self._reaches(keys[first], bound, is_start=True):
                     first += 1
-                    breathe()
+                    yield_point()
             else:
                 first = 0 if frame.start == "unbounded_preceding" else peer_start[at]
             if frame.end in ("preceding", "following"):
                 bound = self._bound(frame.end, value, end, ctx, is_start=False)
                 while last < total and not self._reaches(keys[last], bound, is_start=False):
                     last += 1
-                    breathe()
+                    yield_point()
             else:
                 last = total if frame.end == "unbounded_following" else peer_end[at]
             found.first.append(first)

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from itertools import islice, repeat, zip_longest
 from typing import Any
 
-from shardforge.scheduler.yielding import WIDE_ROW, breathe
+from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions.rows import output_fields
@@ -72,7 +72,7 @@ class FunctionScan(Operator):
             rows: list[Row] = []
             for item in items:
                 if number and len(item) > WIDE_ROW:
-                    breathe()
+                    yield_point()
                 number += 1
                 values: list[Any] = []
                 for value, width in zip(item, self._widths, strict=True):
@@ -87,7 +87,7 @@ class FunctionScan(Operator):
                 if self._ordinality:
                     values.append(number)
                 rows.append(tuple(values))
-            await run.breathe(len(rows))
+            await run.yield_point(len(rows))
             yield rows
 
 
@@ -179,7 +179,7 @@ class ProjectSet(Operator):
                             await evaluated_once(self._row, full, run) if self._may_wait else self._row(full, run)
                         )
                         if len(out) >= BATCH_ROWS:
-                            await run.breathe(len(out))
+                            await run.yield_point(len(out))
                             yield out
                             out = []
         if out:

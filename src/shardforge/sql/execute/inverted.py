@@ -101,7 +101,7 @@ class InvertedReader:
             async for chunk in chunks:
                 yield [value for _, value in chunk]
                 if len(chunk) >= BATCH_ROWS:
-                    await run.breathe(len(chunk))
+                    await run.yield_point(len(chunk))
 
     def _spans(self, term: Any) -> list[Span]:
         if not term.prefix:

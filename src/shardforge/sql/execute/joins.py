@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.expressions import compile_optional, layout_of
@@ -145,7 +145,7 @@ class _Join(Operator):
         """What a full join gives for rows of the right side that have met nobody."""
         nulls, left = self._left_nulls, chain.from_iterable(rights)
         while some := list(islice(left, BATCH_ROWS)):
-            breathe()
+            yield_point()
             if out := [nulls + right for right in some if id(right) not in met.ids]:
                 yield out
 
@@ -263,9 +263,9 @@ class HashJoin(_Join):
                             if at_once
                             else self._join_each(part, table, run, met, out)
                         ):
-                            await run.breathe(len(full))
+                            await run.yield_point(len(full))
                             yield full
-                        breathe()
+                        yield_point()
                     if out and run.stops:
                         yield _taken(out)
             if out:
@@ -283,7 +283,7 @@ class HashJoin(_Join):
                     divided.add(self._right_keys(batch, run), batch)
                     continue
                 table = self._filled(table, batch, run)
-                breathe()
+                yield_point()
                 if not account.keep(batch):
                     divided = Parts(account.file())
                     keyed = ((key, row) for key, rows in table.items() for row in rows)
@@ -314,7 +314,7 @@ class HashJoin(_Join):
                 lefts.add(self._left_keys(batch, run), batch)
         for left, right in zip(lefts, rights, strict=True):
             for out in self._on_disk(left, right, run):
-                await run.breathe(len(out))
+                await run.yield_point(len(out))
                 if out:
                     yield out
 
@@ -334,7 +334,7 @@ class HashJoin(_Join):
     def _join_each(self, rows: list[Row], table: Table, run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
         """Join row by row."""
         for row, key in zip(rows, self._left_keys(rows, run), strict=True):
-            breathe()
+            yield_point()
             yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
 
 
@@ -405,7 +405,7 @@ class NestedLoop(_Join):
                     async for batch in source:
                         lefts.add(batch)
                 for out in self._on_disk(lefts, kept.file, run):
-                    await run.breathe(len(out))
+                    await run.yield_point(len(out))
                     if out:
                         yield out
                 return
@@ -414,7 +414,7 @@ class NestedLoop(_Join):
             async with aclosing(self.as_needed(self._left.batches(run), run)) as source:
                 async for batch in source:
                     for row in batch:
-                        await run.breathe(len(rights))
+                        await run.yield_point(len(rights))
                         for full in self._add(row, rights, run, met, out):
                             yield full
                     if out and run.stops:
@@ -436,7 +436,7 @@ class NestedLoop(_Join):
                     alone = True
                     async with aclosing(self._right.batches(run)) as found:
                         async for rights in found:
-                            await run.breathe(len(rights))
+                            await run.yield_point(len(rights))
                             joined = self._matching(row, rights, run)
                             if not joined:
                                 continue
@@ -455,7 +455,7 @@ class NestedLoop(_Join):
                         yield out
                         out = []
                         size = min(size * 2, BATCH_ROWS)
-                    await run.breathe(1)
+                    await run.yield_point(1)
         if out:
             yield out
 
@@ -500,7 +500,7 @@ class IndexJoin(Operator):
             partners = [await self._looked_up(row, run, remote_filter) for row in batch]
         out: list[Row] = []
         for row, rights in zip(batch, partners, strict=True):
-            breathe()
+            yield_point()
             found = self._matching(row, rights, run) if rights else []
             out += kept_of(self._kind, row, found, self._right_nulls)
         return out

@@ -8,7 +8,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.row_files import RowFile
 from shardforge.sql.execute.spill import SpillFile
@@ -101,7 +101,7 @@ class MergeSort:
                 due += block[:cut]
                 del block[:cut]
             self._sort(due)
-            breathe()
+            yield_point()
             yield due
             following = next(sources[first], None)
             if following is None:

@@ -57,7 +57,7 @@ class NearestRows(Operator):
                 rows = self._passing(chunk, run)
                 if rows:
                     yield rows
-                await run.breathe(len(chunk))
+                await run.yield_point(len(chunk))
 
     def _passing(self, chunk: Pairs, run: Run) -> list[Row]:
         rows = self._whole.reader.rows(chunk)

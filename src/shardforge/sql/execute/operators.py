@@ -16,7 +16,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.expressions import Function, compile_expression, layout_of
@@ -247,7 +247,7 @@ class Materialize(Operator):
         kept: list[list[Row]] | None = run.memo.get(self)
         if kept is not None:
             for batch in kept:
-                breathe()
+                yield_point()
                 yield batch
             return
         kept = []
@@ -276,7 +276,7 @@ class Append(Operator):
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         for operator in self._sources:
-            breathe()
+            yield_point()
             async with aclosing(operator.batches(run, goal)) as source:
                 async for batch in source:
                     yield batch

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import BATCH_ROWS
@@ -37,4 +37,4 @@ async def own_last(source: AsyncGenerator[Pairs, None], writes: WriteBuffer) -> 
     own.sort(key=lambda pair: places[pair[0]])
     for start in range(0, len(own), BATCH_ROWS):
         yield own[start : start + BATCH_ROWS]
-        breathe()
+        yield_point()

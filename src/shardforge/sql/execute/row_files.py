@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe, bury, each
+from shardforge.scheduler.yielding import bury, each, yield_point
 from shardforge.sql.execute.context import Account, size_of
 from shardforge.sql.execute.spill import Piece, SpillFile
 
@@ -56,7 +56,7 @@ class RowFile:
         full = len(rows) - len(rows) % room
         for start in range(0, full, room):
             self._pieces.append(self._file.write(pickle.dumps(rows[start : start + room], pickle.HIGHEST_PROTOCOL)))
-            breathe()
+            yield_point()
         self._waiting = rows[full:]
 
     def block(self, number: int) -> list[Any]:
@@ -72,7 +72,7 @@ class RowFile:
         for start in range(0, len(self._pieces), together):
             for data in self._file.read(self._pieces[start : start + together]):
                 yield pickle.loads(data)
-                breathe()
+                yield_point()
         if self._waiting:
             yield list(self._waiting)
 
@@ -96,7 +96,7 @@ class Parts:
                 divided.setdefault(hash((level, key)) % PARTS, []).append(row)
             for number, found in divided.items():
                 self._parts[number].add(found)
-            breathe()
+            yield_point()
 
     def __iter__(self) -> Iterator[RowFile]:
         return iter(self._parts)

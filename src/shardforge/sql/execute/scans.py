@@ -236,4 +236,4 @@ class TableScanOperator(Operator):
                 if rows:
                     yield rows
                 if len(chunk) >= BATCH_ROWS:
-                    await run.breathe(len(chunk))
+                    await run.yield_point(len(chunk))

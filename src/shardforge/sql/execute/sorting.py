@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import Account, Row, Run
@@ -146,12 +146,12 @@ class Sort(Operator):
                 for row in batch:
                     fresh.append((tuple([key(row, run) for key in keys]), number, row))
                     number += 1
-                breathe()
+                yield_point()
                 if len(best) == wanted:
                     fresh = [item for item in fresh if best and item < best[-1]]
                 if fresh:  # no two have the same number, so rows are never compared
                     best = list(islice(heapq.merge(each(best), sorted(fresh)), wanted))
-                await run.breathe(2 * len(batch))
+                await run.yield_point(2 * len(batch))
         return [row for _, _, row in best]
 
 
@@ -187,7 +187,7 @@ class Limit(Operator):
                 if skip:
                     batch, skip = batch[skip:], max(skip - len(batch), 0)
                     if not batch:
-                        breathe()
+                        yield_point()
                         continue
                 if left is None:
                     yield batch

@@ -13,7 +13,7 @@ from itertools import repeat
 from typing import Any
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import ROWS, breathe, parts
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import accumulator
@@ -40,7 +40,7 @@ class Peers:
         first, last, count = 0, None, 0
         for at, key in enumerate(keys):
             if at % ROWS == ROWS - 1:
-                breathe()
+                yield_point()
             if at and key != last:
                 self._end_at(at)
                 first = at
@@ -114,11 +114,11 @@ class Window(Operator):
             ends = self._frames.bounds(rows, peers.start, peers.end, run).last
             state, done, last, value = compiled.begin(run, run.account), 0, -1, None
             for end in ends:
-                breathe()
+                yield_point()
                 if end != last:
                     for start in range(done, end, BATCH_ROWS):
                         state = compiled.add(state, rows[start : min(start + BATCH_ROWS, end)], run)
-                        breathe()
+                        yield_point()
                     done, last = max(done, end), end
                     value = compiled.end(state, run)
                 yield value
@@ -127,13 +127,13 @@ class Window(Operator):
             frame_of = self._frames.finder(rows, peers.start, peers.end, run)
             remembered: tuple[Sequence[int], Any] | None = None
             for at in range(len(rows)):
-                breathe()
+                yield_point()
                 frame = frame_of(at)
                 if remembered is None or remembered[0] != frame:
                     state = compiled.begin(run, run.account)
                     for start in range(0, len(frame), BATCH_ROWS):
                         state = compiled.add(state, [rows[i] for i in frame[start : start + BATCH_ROWS]], run)
-                        breathe()
+                        yield_point()
                     remembered = (frame, compiled.end(state, run))
                 yield remembered[1]
 
@@ -147,13 +147,13 @@ class Window(Operator):
             )
             await found.take(self._source.batches(run), account)
             for rows in self._partitions(found, run, partitions):
-                await run.breathe(len(rows))
+                await run.yield_point(len(rows))
                 peers = Peers([order(row, run) for order in self._order] for row in rows)
                 results = [iter(compute(rows, peers, run)) for compute in self._calls]
                 for start in range(0, len(rows), BATCH_ROWS):
                     portion = rows[start : start + BATCH_ROWS]
                     yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
-                    breathe()
+                    yield_point()
                 partitions.release()
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Sequence[Row]]:

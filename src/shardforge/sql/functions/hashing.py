@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.registry import implements
@@ -59,7 +59,7 @@ def hash_bytes(data: bytes, seed: int = 0) -> int:
         c = c + int.from_bytes(data[at + 8 : at + 12], "little") & _MASK
         a, b, c = _mixed(a, b, c)
         if at and not at % HASHED_AT_ONCE:
-            breathe()
+            yield_point()
     a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
     b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
     c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # its lowest byte is the length's

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.numbers.numeric import numeric_sub
@@ -264,7 +264,7 @@ def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
     """What is in both, in order."""
     one, other = 0, 0
     while one < len(a) and other < len(b):
-        breathe()
+        yield_point()
         left, right = a[one], b[other]
         first = left if bounds.begin(left) >= bounds.begin(right) else right
         last, one_ends = (left, True) if bounds.end(left) <= bounds.end(right) else (right, False)
@@ -281,7 +281,7 @@ def difference(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
     at = 0
     for part in each(a):
         while at < len(b) and bounds.end(b[at]) < bounds.begin(part):
-            breathe()
+            yield_point()
             at += 1
         rest: Range | None = part
         for gone in map(b.__getitem__, each(range(at, len(b)))):

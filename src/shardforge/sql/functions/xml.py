@@ -12,7 +12,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.build import plain_text
@@ -52,7 +52,7 @@ def _without_declaration(text: str) -> str:
     while start >= 0:
         if (end := declaration_end(text, start)) > start:
             return _both(sliced.cut(text, 0, start), sliced.cut(text, end, len(text)))
-        breathe()
+        yield_point()
         start = sliced.find(text, "<?xml", start + 1)
     return text
 

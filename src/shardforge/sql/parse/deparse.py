@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe, on_thread
+from shardforge.scheduler.yielding import on_thread, yield_point
 from shardforge.sql.parse.brackets import with_brackets
 from shardforge.sql.parse.libpg_query import SyntaxFailure, deparse_protobuf
 from shardforge.sql.parse.statements import LONG_TEXT, Node
@@ -34,7 +34,7 @@ def _fields(message: Any) -> dict[str, Any]:
 
 def _encoded(message: Any, node: Node) -> bytes:
     """A node in protobuf's form. The library writes a tree in one call, and looks at 250 fields in each node."""
-    breathe()
+    yield_point()
     fields, parts = _fields(message), []
     for name, value in node.items():
         if value is None:

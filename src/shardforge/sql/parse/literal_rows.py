@@ -20,7 +20,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.scheduler.sliced import text_of
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse.constants import LITERALS_MAX
 
 Node: TypeAlias = dict[str, Any]
@@ -90,7 +90,7 @@ class LiteralRows:
             done = start
             found.append(_node(match, location))
             if not len(found) % 256:
-                breathe()
+                yield_point()
         if self.is_in:
             return found
         width = len(self.columns)
@@ -155,7 +155,7 @@ class _Restoring:
             return [self.part(item) for item in value]
         if not isinstance(value, dict):
             return value
-        breathe()
+        yield_point()
         made: Node = {}
         for key, inner in value.items():
             if key in _PLACES and isinstance(inner, int):
@@ -191,7 +191,7 @@ def marked(text: str) -> Marked | None:
     at = 0
     while at < len(text):
         begins = _begins.search(text, at, at + _LOOKED_AT_ONCE)
-        breathe()
+        yield_point()
         if begins is None:
             at += _LOOKED_AT_ONCE - _OVERLAP
             continue
@@ -218,7 +218,7 @@ def _read(text: str, start: int, *, is_in: bool) -> tuple[int, LiteralRows | Non
     at = start
     some = _some_of_list if is_in else _some_of_rows
     while True:
-        breathe()
+        yield_point()
         if is_in and (integers := _integers.match(text, at)) and integers.end() > at:
             at = integers.end()
             values += map(int, text[integers.start() : at].rstrip(_SPACES)[:-1].split(","))

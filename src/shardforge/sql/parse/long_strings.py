@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import cut, encoded, find, text_of
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _LONG: Final = 100_000
 _TOKEN: Final = re.compile(r"['\"$]|--|/\*")
@@ -45,7 +45,7 @@ class Shortened(NamedTuple):
     def restored(self, node: Any) -> Any:
         """A node of the tree as the whole text has it."""
         if isinstance(node, dict):
-            breathe()
+            yield_point()
             return {key: self._field(key, value) for key, value in node.items()}
         if isinstance(node, list):
             return [self.restored(item) for item in node]
@@ -54,7 +54,7 @@ class Shortened(NamedTuple):
                 if node == mark:
                     return value
                 node = node.replace(mark, value)  # strings in several lines are one
-                breathe()
+                yield_point()
         return node
 
     def _field(self, key: str, value: Any) -> Any:
@@ -92,7 +92,7 @@ def _taken(text: str) -> list[_Taken] | None:
     found: list[_Taken] = []
     at = 0
     while (token := _next(text, at)) is not None:
-        breathe()
+        yield_point()
         start, at = token.start(), token.end()
         match token[0]:
             case "--":
@@ -129,7 +129,7 @@ def _next(text: str, at: int) -> re.Match[str] | None:
         if found is not None:
             return found
         at += sliced.SMALL - 1  # one of two characters may lie across the end
-        breathe()
+        yield_point()
     return None
 
 
@@ -137,7 +137,7 @@ def _closing(text: str, at: int, quote: str) -> int:
     """Where the quote is that ends what began before `at`; -1: there is none."""
     while (end := find(text, quote, at)) >= 0 and text.startswith(quote, end + 1):
         at = end + 2
-        breathe()
+        yield_point()
     return end
 
 
@@ -150,5 +150,5 @@ def _unquoted(text: str, start: int, end: int) -> str:
             stop -= 1  # both are in the next one
         pieces.append(text[start:stop].replace("''", "'"))
         start = stop
-        breathe()
+        yield_point()
     return text_of(pieces)

@@ -18,7 +18,7 @@ import msgspec
 from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import cut
-from shardforge.scheduler.yielding import breathe, bury_tree, on_thread
+from shardforge.scheduler.yielding import bury_tree, on_thread, yield_point
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.parse.long_strings import shortened
@@ -107,7 +107,7 @@ _LEVELS_DIVIDED = 12
 def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _LEVELS_DIVIDED) -> Any:
     """A tree from JSON, a large one part by part: others have their turns in between."""
     view = memoryview(data)
-    breathe()
+    yield_point()
     if len(view) <= _DECODED_AT_ONCE or not levels or view[0] == ord('"'):  # a long string is one part
         return msgspec.json.decode(view)
     if view[0] == ord("{"):

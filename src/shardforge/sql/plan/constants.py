@@ -18,7 +18,7 @@ from functools import cache
 from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -86,7 +86,7 @@ def _is_constant(part: Any, found: list[tree.Call]) -> bool:
     names = walk.field_names(type(part))
     if names is None and type(part) is not tuple:
         return False
-    breathe()
+    yield_point()
     if isinstance(part, tree.Call):
         inner: Any = part.args
     else:
@@ -212,7 +212,7 @@ class _Planning:
 
     def _part(self, part: Any) -> None:
         """Whatever is no expression itself."""
-        breathe()
+        yield_point()
         if isinstance(part, walk.EXPRESSIONS):
             self._value(part)
             return
@@ -257,7 +257,7 @@ class _Planning:
 
     def _value(self, expression: Any) -> Any:
         """The constant that an expression is, _VARIES or _UNSURE. Raises what computing it raises."""
-        breathe()
+        yield_point()
         match expression:
             case tree.Const(value=value):
                 return value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.access import EQUAL_SHARE, RANGE_SHARE, best_path, table_rows
@@ -18,7 +18,7 @@ CTE_ROWS = 100.0
 
 def selectivity(condition: Expression) -> float:
     """The share of rows for which a condition may be true."""
-    breathe()
+    yield_point()
     match condition:
         case tree.BoolOp(op="and", args=args):
             share = 1.0

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
@@ -38,7 +38,7 @@ class Namer:
 
     def of(self, expression: Any) -> str:
         """The text of one expression."""
-        breathe()
+        yield_point()
         match expression:
             case tree.Const(value=value, type=oid):
                 return _constant(value, oid)

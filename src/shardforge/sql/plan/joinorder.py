@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import is_dataclass, replace
 from typing import Any
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.early_limits import limit_before_outer_joins
@@ -29,7 +29,7 @@ MANY_ROWS = 10_000.0
 
 def order_joins(relation: Relation) -> Relation:
     """`relation` with every island of inner joins in a good order."""
-    breathe()
+    yield_point()
     if isinstance(relation, tree.Join) and _is_island(relation):
         inputs: list[Relation] = []
         conditions: list[Expression] = []

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 
@@ -60,7 +60,7 @@ def _all_ids(statement: Any) -> set[ColumnId]:
 
 def columns_of(relation: Relation) -> tuple[ColumnId, ...]:
     """The columns that a relation yields, in the order of its rows."""
-    breathe()
+    yield_point()
     if isinstance(relation, Apply):
         return (*columns_of(relation.input), relation.column)
     if isinstance(relation, Given):

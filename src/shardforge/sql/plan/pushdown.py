@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import is_discreet
@@ -25,7 +25,7 @@ def push_down_conditions(relation: Relation) -> Relation:
 
 
 def _push(relation: Relation, conditions: Conditions) -> Relation:
-    breathe()
+    yield_point()
     match relation:
         case tree.Filter(input=inner, condition=condition):
             parts = walk.conjuncts(condition)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from asyncio import Future
 
-from shardforge.scheduler.yielding import each, in_turns
+from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.snapshot import Change, Descriptor
@@ -60,7 +60,7 @@ class RemoteCatalog(CatalogStore):
         found = messages.decode_definitions(await leader.ask(Step(Define(self.position))))
         before = self.term, self.position
         if found.whole or found.position > self.position:  # else another session was faster
-            changes: list[Change] = await in_turns(list, map(_change, each(found.changes)))
+            changes: list[Change] = await run_preemptible(list, map(_change, each(found.changes)))
             if (self.term, self.position) == before or (self.term == before[0] and found.position > self.position):
                 self._take(found, changes)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -68,7 +68,7 @@ def _parts(plan: Any) -> Iterator[Any]:
         elif not isinstance(part, tree.Const) and (names := walk.field_names(type(part))) is not None:
             yield part
             left += [getattr(part, name) for name in names]
-            breathe()
+            yield_point()
 
 
 def _is_here(part: Any) -> bool:

@@ -14,7 +14,7 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError, Query
 from shardforge.ids import NodeId
 from shardforge.scheduler.packing import packed, unpacked
 from shardforge.scheduler.sliced import PIECE, joined
-from shardforge.scheduler.yielding import in_turns, paced
+from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import Descriptor
@@ -224,12 +224,12 @@ class TransactionService:
         try:
             try:
                 if isinstance(step, memoryview):
-                    step = await in_turns(unpacked, step, STEP_DECODER)
+                    step = await run_preemptible(unpacked, step, STEP_DECODER)
                 assert isinstance(step, Step), "it is decoded"
                 answer = await self.answer(step)
                 large = len(answer) > PIECE
                 if large:  # news wait for the next answer: a cancellation here would lose them
-                    answer = await in_turns(joined, (messages.pack_answer(b"", b""), answer))
+                    answer = await run_preemptible(joined, (messages.pack_answer(b"", b""), answer))
             except (asyncio.CancelledError, Exception) as error:  # noqa: BLE001 - it is raised again
                 failure = error
             if failure is not None:
@@ -261,13 +261,13 @@ class TransactionService:
                 self._session.open_transaction.number = request.number
             return encode(await self._session.commit())
         if isinstance(request, Newest):
-            return await paced(self._newest(step, request.key))
+            return await preemptible(self._newest(step, request.key))
         if isinstance(request, (Leave, Rollback, Fail)):
             return await self._ended(request, in_block=bool(step.flags & IN_BLOCK))
         if isinstance(request, Resume):
             self._session.settings.resume(request.settings)
             self._session.draws.replay(request.draws, request.began_us)
-            await in_turns(restore, self._session, request.claim)
+            await run_preemptible(restore, self._session, request.claim)
             self.note_belongings()
             return encode(self._belongings)
         if isinstance(request, Draw):
@@ -289,7 +289,7 @@ class TransactionService:
             locks = self._session.instance.catalog.locks
             may = all(locks.is_open_to_writers(table) for table in request.tables)
             return encode(may and locks.loans.lend(request.tables, self, self._node))
-        return await paced(self._asked(request))
+        return await preemptible(self._asked(request))
 
     async def _ended(self, request: Leave | Rollback | Fail, *, in_block: bool) -> bytes:
         session = self._session

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, TransactionError
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.functions.draws import DRAWS_MAX, Draw
 from shardforge.sql.remote.catalog import RemoteCatalog
@@ -194,7 +194,7 @@ class RemoteSession(Session):
         """Bring the copy of the catalog up to date."""
         self.behind = False
         await self._copy.catch_up(self._remote.leader)
-        await in_turns(forget_leftovers, self.instance)
+        await run_preemptible(forget_leftovers, self.instance)
 
     def _remote_transaction(self) -> RemoteTransaction:
         transaction = self.transaction()

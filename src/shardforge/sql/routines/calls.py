@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions import polymorphic
@@ -71,7 +71,7 @@ class Pace:
 
     def step(self) -> bool:
         """Count a statement; whether it is time to `rest`."""
-        breathe()  # by the clock, where there is one: a statement may take a millisecond as well as a microsecond
+        yield_point()  # by the clock, where there is one: a statement may take a millisecond as well as a microsecond
         self._steps += 1
         return self._steps >= STEPS_BEFORE_PAUSE
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.reader import Reader, TypeOf
 from shardforge.sql.routines.syntax import Body, Dynamic, Fragment, Into, Statement, Target
@@ -150,7 +150,7 @@ class Parser(Reader):
         return body
 
     def _statement(self) -> Statement:
-        breathe()
+        yield_point()
         line = self.line
         label = self._label()
         token = self.token

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.conditions import checked_state, states_of
@@ -167,7 +167,7 @@ class Reader:
         line, start = self.line, self.token.start
         depth = 0
         while True:
-            breathe()
+            yield_point()
             token = self.token
             if token.kind == "end" or (token.is_sign(";") and ";" not in ends):
                 raise self.unexpected()

@@ -9,7 +9,7 @@ import re
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _TOKEN: Final = re.compile(
     r"""
@@ -53,7 +53,7 @@ class Token(NamedTuple):
 def _end_of_comment(text: str, start: int) -> int:
     depth, at = 1, start + 2
     while depth:
-        breathe()
+        yield_point()
         match = re.compile(r"/\*|\*/").search(text, at)
         if match is None:
             raise QueryError("unterminated /* comment", "42601")
@@ -67,7 +67,7 @@ def scan(text: str) -> list[Token]:
     tokens: list[Token] = []
     at = 0
     while at < len(text):
-        breathe()
+        yield_point()
         match = _TOKEN.match(text, at)
         assert match is not None, "any character is a sign"
         kind, end = match.lastgroup or "", match.end()

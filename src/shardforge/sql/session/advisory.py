@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
-from shardforge.scheduler.yielding import ROWS, each, in_turns
+from shardforge.scheduler.yielding import ROWS, each, run_preemptible
 from shardforge.txn.locks import LockStrength, LockTable
 
 if TYPE_CHECKING:
@@ -228,7 +228,7 @@ class SessionLocks:
 
     async def _close(self) -> None:
         try:
-            await in_turns(self.release_all)
+            await run_preemptible(self.release_all)
         finally:  # a cancellation keeps none
             self.release_all()
             self._session.instance.store.coordinator.waits.sessions.pop(self._number, None)

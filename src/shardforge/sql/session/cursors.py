@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.dml.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
@@ -128,7 +128,7 @@ class Cursor:
         self._require_scroll()
         rows: list[Row] = []
         while count is None or len(rows) < count:
-            breathe()
+            yield_point()
             row = await self._row(self._position - 1)
             self._position = max(self._position - 1, 0)
             if row is None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
@@ -41,7 +41,7 @@ def _numbers(snapshots: Iterable[CatalogSnapshot]) -> Iterator[int]:
     """The oids of all relations and indexes, and the numbers of their storages."""
     for snapshot in snapshots:
         for relation in snapshot.relations():
-            breathe()
+            yield_point()
             yield relation.id
             if not isinstance(relation, View):
                 yield relation.storage_id

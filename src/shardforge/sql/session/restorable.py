@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse import parse
 from shardforge.sql.session import temporary
 from shardforge.sql.session.commands import prepared_sql
@@ -72,4 +72,4 @@ def restore(session: Session, claim: Claim) -> None:
     with suppress(QueryError):  # a table that a statement names may be gone
         for text, types in claim.belongings.statements:
             prepared_sql.define(session, parse(text)[0], types)
-            breathe()
+            yield_point()

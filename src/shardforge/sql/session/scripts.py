@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe, bury
+from shardforge.scheduler.yielding import bury, yield_point
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -38,7 +38,7 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
     if parsed:
         dispatch.check_failed_block(session, parsed[0].node)
     for statement in parsed:
-        breathe()
+        yield_point()
         try:
             known = session.cached(statement.text) if len(parsed) > 1 else None
             own = text if len(parsed) == 1 else statement.text

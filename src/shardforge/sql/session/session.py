@@ -18,7 +18,7 @@ from typing import Any
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
-from shardforge.scheduler.yielding import paced
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
@@ -338,7 +338,7 @@ class Session:
         failure: BaseException | None = None
         try:
             try:
-                if not self.commits_plainly and not await paced(on_commit.before_commit(self, transaction)):
+                if not self.commits_plainly and not await preemptible(on_commit.before_commit(self, transaction)):
                     await self._ended(committed=False)
                     return True
                 if transaction is not None:
@@ -548,7 +548,7 @@ class Session:
             if count is not None:
                 return Outcome(FEW_ROWS[prepared.kind][count])
         running = executable.run(context, params)  # one row's changes may be on no stack that breathes: `is_brief`
-        changed = await (running if executable.one_row is None else paced(running))
+        changed = await (running if executable.one_row is None else preemptible(running))
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
 
     async def made_ready(self, prepared: Prepared, transaction: Transaction) -> Prepared:

@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import paced
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 
@@ -67,7 +67,7 @@ async def drop_left(instance: Instance, kind: type[Session], database: str, name
         assert owner is not None, "the first role cannot be dropped"
         session = kind(instance, user=owner.name, database=database)
         try:
-            await paced(session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE"))
+            await preemptible(session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE"))
         except DatabaseError as error:
             failure = error
         else:

@@ -19,7 +19,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, Pile, frozen
 from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.types.base import (
     Codec,
     Coercion,
@@ -139,7 +139,7 @@ class _Reader:
             raise self.fail(f'Unexpected "{char}" character.')
         if len(self.dims) > depth + 1:
             raise self.fail(_MISMATCH)
-        breathe()
+        yield_point()
         self.elements.append(self.quoted() if char == '"' else self.unquoted())
 
     def run(self, pattern: re.Pattern[str]) -> tuple[str, str]:
@@ -169,7 +169,7 @@ class _Reader:
                 return value
             if char == "\\":
                 value += self.escaped()
-            breathe()
+            yield_point()
 
     def unquoted(self) -> str | None:
         value = ""
@@ -189,7 +189,7 @@ class _Reader:
             if char == "\\":
                 value += self.escaped()
                 keep, escaped = len(value), True
-            breathe()
+            yield_point()
 
 
 _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?")

@@ -8,7 +8,7 @@ from itertools import chain
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, invalid_input, plain, unpacker
 
@@ -26,7 +26,7 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
     try:
         for start in range(begin, len(text), 2 * sliced.PIECE):
             found.append(bytes.fromhex(text[start : start + 2 * sliced.PIECE]))
-            breathe()
+            yield_point()
     except ValueError:
         found = []
     if 2 * sum(map(len, found)) == len(text) - begin:  # it skips more kinds of blanks than there may be
@@ -34,7 +34,7 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
     out = bytearray()
     for matched in _WORD.finditer(text, begin):
         word = matched[0].strip(" \t\n\r")
-        breathe()
+        yield_point()
         wrong = _NOT_HEX.search(word)
         if wrong:
             raise QueryError(f'invalid hexadecimal digit: "{wrong[0]}"', "22023")
@@ -48,7 +48,7 @@ def decode_escaped(text: str) -> bytes:
     r"""The escape form: \\ for a backslash, \ooo for a byte."""
 
     def replace(match: re.Match[bytes]) -> bytes:
-        breathe()
+        yield_point()
         if match[1]:
             return b"\\"
         if match[2]:
@@ -66,7 +66,7 @@ def decode_escaped(text: str) -> bytes:
             piece = piece[: cut_off - run % 2]
         found.append(_ESCAPE.sub(replace, piece))
         start += len(piece)
-        breathe()
+        yield_point()
     last = _ESCAPE.sub(replace, data[start:])
     return sliced.joined([*found, last]) if found else last
 

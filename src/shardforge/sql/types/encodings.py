@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.sliced import PIECE, changed, decoded, encoded, find, grown, joined, slices, translated
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 if TYPE_CHECKING:
     from shardforge.sql.types.base import TypeSettings
@@ -216,7 +216,7 @@ def _encoded(text: str, codec: str) -> bytes:
     writer = codecs.getincrementalencoder(codec)()
     for start in range(0, len(text), PIECE):
         found.append(writer.encode(text[start : start + PIECE], start + PIECE >= len(text)))
-        breathe()
+        yield_point()
     return joined(found)
 
 

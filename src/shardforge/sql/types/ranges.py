@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen, in_order
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime.calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
 from shardforge.sql.types.json.long_trees import MANY, LongList, list_of
@@ -121,7 +121,7 @@ class Bounds:
     def _united(self, ranges: Iterable[Range]) -> Iterator[Range]:
         found: Range | None = None
         for value in ranges:
-            breathe()
+            yield_point()
             if found is not None:
                 last, begin = self.end(found), self.begin(value)
                 if begin <= last or self.touches(last, begin):
@@ -274,7 +274,7 @@ def _parts(text: str) -> Iterator[str]:
                 ended = at == len(text) or text[at] in "[("
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
-            breathe()
+            yield_point()
             yield sliced.stripped(sliced.cut(text, at, part.end()), _SPACE)
             at = part.end()
             if text.startswith("}", at):

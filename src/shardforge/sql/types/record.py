@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
@@ -106,7 +106,7 @@ def parse_record(text: str) -> list[str | None]:
     at += 1
     fields: list[str | None] = Pile() if len(text) > STRETCH else []
     while True:
-        breathe()
+        yield_point()
         found, at = _field(text, at)
         if at >= len(text):
             raise malformed("Unexpected end of input.")
@@ -141,7 +141,7 @@ def _field(text: str, at: int) -> tuple[str | None, int]:
         else:
             found += letter
             at += 1
-        breathe()
+        yield_point()
 
 
 def check_count(text: str, given: int, wanted: int) -> None:

@@ -18,7 +18,7 @@ from typing import Final
 from shardforge import letters
 from shardforge.letters import CODE_MAX, Ranges
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _BEYOND_ASCII: Final = 0x80
 _SURROGATES: Final = range(0xD800, 0xE000)
@@ -51,7 +51,7 @@ class _ByClass(Alphabet):
             if start not in _SURROGATES:
                 kind = tuple(name for name, own in classes.items() if bisect_right(own, start) % 2)
                 kinds[kind].append(range(start, stop))
-                breathe()
+                yield_point()
         self._kinds: dict[tuple[str, ...], list[tuple[range, int]]] = defaultdict(list)
         """The runs of each kind, each with the new number of its first character."""
         number = _BEYOND_ASCII
@@ -72,7 +72,7 @@ class _ByClass(Alphabet):
                 for at in range(0, len(run), sliced.STRETCH):
                     size = min(sliced.STRETCH, len(run) - at)
                     table[run[at] : run[at] + size] = array("I", range(number + at, number + at + size))
-                    breathe()
+                    yield_point()
         return table
 
     def text(self, text: str) -> str:

@@ -18,7 +18,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.letters import Ranges
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, in_order
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.types.regex_alphabet import NATURAL, Alphabet, by_class
 from shardforge.sql.types.regex_options import Flags, without_comments
 
@@ -143,7 +143,7 @@ class _Parser:
 
     def branch(self, *, nested: bool) -> Node:
         parts: list[Node] = []
-        breathe()
+        yield_point()
         while self.at < len(self.source):
             if self.peek("|") or (nested and self.peek(")")):
                 break
@@ -151,7 +151,7 @@ class _Parser:
                 raise invalid("regular expression is too complex")
             parts.append(self.quantified())
             if not len(parts) % ROWS:
-                breathe()
+                yield_point()
         return _sequence(parts)
 
     # ---------------------------------------------------------------- quantifiers
@@ -363,7 +363,7 @@ class _Parser:
                 members = list(letters.union(members))
                 if len(members) > PARTS_MAX // 2:
                     raise invalid("regular expression is too complex")
-            breathe()
+            yield_point()
         self.at += 1
         if not negated:
             return Node(letters.bracketed(letters.union(members)), 1, 1)

@@ -19,7 +19,7 @@ from shardforge.json_texts import lexemes_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen, in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -61,7 +61,7 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
     """The vector of lexemes with their places; of a position with two weights, the higher one counts."""
     found: MutableMapping[str, dict[int, int]] = {}
     for lexeme, given in places:
-        breathe()
+        yield_point()
         known = found.get(lexeme)
         if known is None:
             if len(found) > FEW:
@@ -77,7 +77,7 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
 
 def _in_order(weights: dict[int, int]) -> tuple[int, ...]:
     if len(weights) > ROWS:
-        breathe()
+        yield_point()
     return tuple([position << 2 | weights[position] for position in sorted(weights)[:PLACES_MAX]])
 
 
@@ -103,7 +103,7 @@ def _syntax_error(type_name: str, text: str) -> QueryError:
 def _entries(text: str) -> Iterator[tuple[str, Sequence[int]]]:
     at = total = 0
     while _WORD_AHEAD.match(text, at):
-        breathe()
+        yield_point()
         lexeme = _LEXEME.match(text, at)
         if lexeme is None:
             raise _syntax_error("tsvector", text)
@@ -208,7 +208,7 @@ def _query_tokens(text: str) -> list[tuple[str | None, ...]]:
     tokens: list[tuple[str | None, ...]] = []
     at = size = 0
     while _WORD_AHEAD.match(text, at):
-        breathe()
+        yield_point()
         found = _TOKEN.match(text, at)
         if found is None:
             raise _syntax_error("tsquery", text)
@@ -228,7 +228,7 @@ def read_query(text: str, operand: Operand) -> Query | None:
         return None
 
     def unary() -> Query:
-        breathe()
+        yield_point()
         sign, _, in_quotes, word, flags = tokens.pop()
         if sign == "!":
             return Not(unary())
@@ -271,7 +271,7 @@ def format_query(tree: Query | None, outer: int = 0, *, right_of_phrase: bool = 
     """The query as PostgreSQL writes it."""
     if tree is None:
         return ""
-    breathe()
+    yield_point()
     if isinstance(tree, Word):
         flags = "*" * tree.prefix + "".join(w for w in "ABCD" if tree.weights >> WEIGHTS.index(w) & 1)
         return f"{quoted(tree.lexeme)}:{flags}" if flags else quoted(tree.lexeme)
@@ -339,7 +339,7 @@ def _query_sender(settings: TypeSettings) -> Send:
     write = text_sender(settings)
 
     def items(tree: Query) -> list[bytes]:
-        breathe()
+        yield_point()
         if isinstance(tree, Word):
             return [struct.pack("!BBB", 1, tree.weights, tree.prefix) + write(tree.lexeme) + b"\0"]
         if isinstance(tree, Not):
@@ -363,7 +363,7 @@ def _query_receiver(settings: TypeSettings) -> Receive:
 
         def item() -> Query:
             nonlocal at, items
-            breathe()
+            yield_point()
             items += 1
             check_query_size(items)
             kind = data[at]

@@ -15,7 +15,7 @@ import regex
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, on_thread
+from shardforge.scheduler.yielding import on_thread, yield_point
 
 MOMENT_SECONDS: Final = 0.002
 _BLANKS: Final = re.compile(r"\s*+")
@@ -43,14 +43,14 @@ def _words(text: str) -> Iterator[str]:
     while (start := behind_blanks(text, end)) < len(text):
         end = sliced.run_end(_WORD, text, start)
         yield sliced.cut(text, start, end)
-        breathe()
+        yield_point()
 
 
 def quoted_name(text: str, at: int) -> tuple[str | None, int]:
     """The name whose opening double quote is at a place, and the place behind it; None if it is not closed."""
     end = sliced.find(text, '"', at + 1)
     while end >= 0 and text.startswith('"', end + 1):
-        breathe()
+        yield_point()
         end = sliced.find(text, '"', end + 2)
     return (None, at) if end < 0 else (sliced.replaced(sliced.cut(text, at + 1, end), '""', '"'), end + 1)
 
@@ -104,7 +104,7 @@ def _token(method: Callable[..., Any], text: str, at: int) -> Any:
 
 def patiently(method: Callable[..., Any], *args: Any, seconds_max: float | None = None) -> Any:
     """A method of a pattern of `regex`, on a thread if it takes more than a moment. Raises: TimeoutError."""
-    breathe()
+    yield_point()
     try:
         return method(*args, timeout=MOMENT_SECONDS)
     except TimeoutError:

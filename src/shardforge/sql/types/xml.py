@@ -8,7 +8,7 @@ from xml.parsers import expat
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, TypeSettings, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -41,7 +41,7 @@ def _has_doctype(text: str, at: int) -> bool:
         if end < 0:
             return False
         at = end + len(closing)
-        breathe()
+        yield_point()
     return text.startswith("<!DOCTYPE", at)
 
 
@@ -83,7 +83,7 @@ def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
             return "a tag or comment is too long"
         if max(depth, len(parser.intern)) > _KEPT_MAX:
             return "too many different names, or elements in one another"
-        breathe()
+        yield_point()
     return ""
 
 

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 import google_crc32c
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, takes_long
+from shardforge.scheduler.yielding import takes_long, yield_point
 from shardforge.storage.engine import Pair, Write
 
 _PIECES: Final = b"\xff\x01"
@@ -108,7 +108,7 @@ def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
             cursor.status()
             raise MissingPieceError(f"a piece of the value under {key.hex()} is missing")
         pieces.append(cursor.value())
-        breathe()
+        yield_point()
     return sliced.joined(pieces)
 
 

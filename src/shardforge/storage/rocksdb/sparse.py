@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.options import until
 
@@ -36,14 +36,14 @@ class SparseScans:
                 key: bytes = cursor.key()
                 yield key, cursor.value()
                 start = key + b"\x00"
-                breathe()
+                yield_point()
                 cursor.next()
             if self._gave_up(cursor):
                 ends.append(between(start, ends[-1]))
             else:
                 start = ends.pop()
             if ends:
-                breathe()
+                yield_point()
 
     def backwards(self, start: bytes, end: bytes) -> Iterator[Pair]:
         """The pairs of the span against key order.
@@ -59,7 +59,7 @@ class SparseScans:
                 if end < start:
                     return
                 yield end, cursor.value()
-                breathe()
+                yield_point()
                 cursor.prev()
             if not self._gave_up(cursor):
                 return
@@ -69,7 +69,7 @@ class SparseScans:
                 end = starts.pop()
             elif starts:
                 starts.append(between(starts[-1], end))
-            breathe()
+            yield_point()
 
     def _is_empty(self, start: bytes, end: bytes) -> bool:
         """False where it takes long to tell."""

@@ -26,7 +26,7 @@ from shardforge.json_texts import json_string, lexemes_text, pairs_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
 from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 
 Convert = Callable[[Any], Any]
@@ -171,7 +171,7 @@ def _json_text(tree: Any) -> str:
         return "true" if tree else "false"
     if isinstance(tree, (Decimal, int)):
         return str(tree)
-    breathe()
+    yield_point()
     if isinstance(tree, dict):
         if type(tree) is dict:
             members: Sequence[str] = [f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items()]
@@ -453,7 +453,7 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
             for i, end in enumerate(struct.unpack_from(f"<{some}I", data, at + 4 * first)):
                 items.append(None if bitmap >> i & 1 else decode_item(sliced.part(data, body + start, body + end)))
                 start = end
-                breathe()
+                yield_point()
             return items
 
         return _portions(count, nulls, portion)

@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError
 from shardforge.ports import Blocking
 from shardforge.scheduler.chunks import plain_pile
 from shardforge.scheduler.hashtables import distinct
-from shardforge.scheduler.yielding import each, paced
+from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.command import Begin, Collect, Intent, Outcome, Seal, decode_intent, file_name
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.replica import Replica
@@ -112,7 +112,7 @@ async def recover_commits(participant: Participant, blocking: Blocking) -> None:
 
     Of intents that were streamed the timestamp is not known here: it is above their floor.
     """
-    await paced(_recover_commits(participant, blocking))
+    await preemptible(_recover_commits(participant, blocking))
 
 
 async def _recover_commits(participant: Participant, blocking: Blocking) -> None:

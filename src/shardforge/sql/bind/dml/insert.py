@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.implication import implies
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
@@ -272,14 +272,14 @@ def _from_values(
             raise default_for_part(scope, steps, sites[offset])
     kept: list[int] = []
     for offset, column in enumerate(targets):
-        breathe()
+        yield_point()
         parts = (row[offset] for row in each(values.rows))
         if _takes_default(scope, column, all(part is None for part in parts), override):
             continue
         kept.append(offset)
     rows: list[tuple[Expression, ...]] = Pile()
     for row, at in zip(values.rows, values.sites, strict=True):
-        breathe()
+        yield_point()
         made: list[Expression] = []
         for offset in kept:
             column, part = targets[offset], row[offset]
@@ -302,7 +302,7 @@ def _bind_value_rows(scope: Scope, lists: list[Node]) -> _Values:
     rows: list[list[Expression | None]] = Pile()
     sites: list[list[int | None]] = Pile()
     for listed in lists:
-        breathe()
+        yield_point()
         items = listed["List"]["items"]
         row: list[Expression | None] = []
         at: list[int | None] = []

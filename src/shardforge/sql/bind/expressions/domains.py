@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_stored_condition
 from shardforge.sql.bind.tree import (
@@ -49,7 +49,7 @@ def over_value(condition: Expression) -> Expression:
 
 def has_domains(catalog: CatalogSnapshot | None, oid: int) -> bool:
     """Whether a composite type, or the array over one, has a field of a domain at any depth."""
-    breathe()
+    yield_point()
     row = catalog.row_type(oid & ~1) if catalog is not None and oid in RECORD_OIDS else None
     return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in fields_of(row))
 
@@ -70,7 +70,7 @@ def storable(shared: Shared, value: Expression, domain: int) -> Expression:
 
 
 def _field_checks(shared: Shared, value: Expression) -> Expression:
-    breathe()
+    yield_point()
     if value.type % 2:
         return ArrayCast(value, _field_checks(shared, Placeholder(value.type - 1)), value.type)
     row = shared.catalog.row_type(value.type)

@@ -11,7 +11,7 @@ from functools import partial, reduce
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, IMPLICIT, REG_TYPES, depends_on_now
 from shardforge.sql.bind.expressions.coercion import Coercion, Pathway, array_type_of, common_type, element_of, pathway
@@ -128,7 +128,7 @@ def _array(
         conversions = {kind: _conversion(scope, given, target, typmod, context) for kind, given in types.items()}
         for start in range(0, len(values), _AT_ONCE):
             made += _converted(values[start : start + _AT_ONCE], conversions)
-            breathe()
+            yield_point()
     except (DatabaseError, _NotPlainError):
         return None
     return Const(Array(made), array_type, typmod)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
@@ -36,7 +36,7 @@ def split_name(text: str) -> list[str]:
     parts: list[str] = Pile()
     i = behind_blanks(text, 0)
     while True:
-        breathe()
+        yield_point()
         if i < len(text) and text[i] == '"':
             part, i = quoted_name(text, i)
         else:

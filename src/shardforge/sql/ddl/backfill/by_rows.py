@@ -171,7 +171,7 @@ def shown_values(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) ->
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
-    """The entries of one index, to be removed. The guards of its constraint stay (`execute.constraints.deferrable_keys`)."""
+    """The entries of one index, to be removed. The guards of its constraint stay (`deferrable_keys`)."""
     unguarded = replace(index, deferrable=False, exclusion=())
     indexes = tuple(unguarded if one.id == index.id else one for one in table.indexes)
     return codec.Dropped(replace(table, indexes=indexes), (index.number,))

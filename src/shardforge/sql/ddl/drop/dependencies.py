@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind.inheritance import descendants
 from shardforge.sql.catalog.collations import own_oid
@@ -172,12 +172,12 @@ class Dependents:
                 self._plan.relations[relation.id] = relation
                 what = describe(self._ddl, relation)
                 self._plan.reports.append((what, f"schema {schema.name}"))
-                breathe()
+                yield_point()
         for relation in inside:
             self._of_relation(relation)
 
     def _of_relation(self, relation: StoredRelation) -> None:
-        breathe()
+        yield_point()
         because = describe(self._ddl, relation)
         if isinstance(relation, (Table, View)) and relation.type_oid:
             self._routines_of({relation.type_oid, relation.array_type_oid}, f"type {relation.name}")

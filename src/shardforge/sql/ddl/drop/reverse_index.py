@@ -12,7 +12,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import TypeVar
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import (
     Column,
     CompositeType,
@@ -124,7 +124,7 @@ class Mentions:
 def _by(named: Callable[[T], Iterable[int]], items: Iterable[T]) -> dict[int, list[T]]:
     found: dict[int, list[T]] = defaultdict(list)
     for item in items:
-        breathe()
+        yield_point()
         for oid in set(named(item)):
             found[oid].append(item)
     return found

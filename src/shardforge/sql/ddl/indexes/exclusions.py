@@ -12,7 +12,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.keys import is_shape
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
@@ -134,7 +134,7 @@ async def _verify(ddl: Ddl, table: Table, index: Index) -> None:
         groups = roomy(groups)
     for rows in each(groups.values()):
         for one, other in comparison.candidates(rows):
-            breathe()
+            yield_point()
             if comparison.exclude(one, other, context):
                 raise QueryError(
                     f'could not create exclusion constraint "{index.name}"',

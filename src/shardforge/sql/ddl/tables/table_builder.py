@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.keys import can_be_key, is_shape
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import is_loose
 from shardforge.sql.catalog.descriptors import (
     ROWID_COLUMN,
@@ -119,7 +119,7 @@ def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
 
 async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: Extras) -> Table:
     """The table with one more column, its default bound and its sequence planned. Raises: 42701."""
-    breathe()  # a table may have 1,600, and each looks at those before it
+    yield_point()  # a table may have 1,600, and each looks at those before it
     others = [c for c in table.columns if not c.hidden]
     if wanted.name in [c.name for c in others if not c.dropped]:
         raise QueryError(f'column "{wanted.name}" of relation "{table.name}" already exists', "42701")

@@ -21,7 +21,7 @@ from shardforge.errors import QueryError
 from shardforge.keys import is_shape
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import key_set, table_for
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, column_of, equal_places, guard_of
@@ -160,7 +160,7 @@ class Exclusion:
             there = [(values, row) for values, row in each(group) if id(row) not in gone]
             if len(there) < MANY or not self._comparison.in_order or not await self._compared_in_order(there, run):
                 for values, row in reversed(there):
-                    breathe()
+                    yield_point()
                     other = await self._excluding(values, row, run)
                     if other is not None:
                         raise self._conflict(values, other, run)
@@ -196,7 +196,7 @@ class Exclusion:
             for start in range(0, len(chunk), READ_AT_ONCE):
                 keys = [key for _, key in chunk[start : start + READ_AT_ONCE]]
                 found = await run.transaction.get_many(keys)
-                await run.breathe(len(found))
+                await run.yield_point(len(found))
                 for own, stored in zip(keys, found, strict=True):
                     assert stored is not None, "an entry has a row"
                     values = entries.values(self._writer.decode(stored), run)
@@ -254,7 +254,7 @@ class Exclusion:
         step = 1 if comparison.in_order else READ_AT_ONCE
         for start in range(0, len(keys), step):
             found = await run.transaction.get_many(keys[start : start + step])
-            await run.breathe(len(found))
+            await run.yield_point(len(found))
             for stored in found:
                 assert stored is not None, "an entry has a row"
                 other = self._entries.values(self._writer.decode(stored), run)

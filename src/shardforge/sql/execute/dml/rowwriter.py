@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -148,7 +148,7 @@ class IndexWriter:
             return () if entry is None else (entry,)
         if self._predicate is not None and not self._predicate(row, ctx):
             return ()
-        breathe()  # a row may have thousands of terms
+        yield_point()  # a row may have thousands of terms
         key, own, shard = self.space.plural_key, self._primary(row), self.shard(row)
         return [
             Entry(key([number, term, *own], shard), unique=False)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct, key_set, table_for
-from shardforge.scheduler.yielding import WIDE_ROW, breathe, each
+from shardforge.scheduler.yielding import WIDE_ROW, each, yield_point
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Index, Trigger
 from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
@@ -87,7 +87,7 @@ class Target:
         encode, put = writer.encode, run.put
         for offset, (row, key, found) in enumerate(zip(rows, keys, entries, strict=True)):
             if offset and len(row) > WIDE_ROW:
-                breathe()
+                yield_point()
             if not numbered:
                 if taken.get(key) is not None or key in new:
                     run.failed = offset

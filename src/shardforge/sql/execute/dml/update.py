@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.hashtables import distinct, key_set, table_for
-from shardforge.scheduler.yielding import breathe, each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
@@ -275,7 +275,7 @@ class Update(TableChanging):
 
     async def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
         """The row as it was, and with the assigned values in it."""
-        breathe()
+        yield_point()
         old = tuple([source[place] for place in self._old])
         values: list[Any] = list(old)
         for offset, function in self._assignments:

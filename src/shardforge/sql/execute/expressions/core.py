@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import LazyColumn
@@ -39,7 +39,7 @@ class Failure:
 
 def compile_expression(expression: Expression, layout: Layout) -> Function:
     """`expression` as a function of a row and a context."""
-    breathe()
+    yield_point()
     compiler = _COMPILERS.get(type(expression))
     if compiler is None:
         raise unsupported(f"an expression of kind {type(expression).__name__}")

@@ -10,7 +10,7 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.pgdata import unaccented
 
@@ -29,7 +29,7 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
         raise QueryError(f"levenshtein argument exceeds maximum length of {CHARACTERS_MAX} characters", "22023")
     row = [insert * count for count in range(len(target) + 1)]
     for place, letter in enumerate(source, 1):
-        breathe()
+        yield_point()
         before, row[0] = row[0], delete * place
         for at, other in enumerate(target, 1):
             kept = before + (0 if letter == other else change)

@@ -66,8 +66,8 @@ def from_array(items: Array) -> Hstore:
         raise QueryError(shape, "2202E")
     if len(items.elements) % 2:
         raise QueryError("array must have even number of elements", "2202E")
-    in_turns = iter(items.elements)
-    return _named(zip(in_turns, in_turns, strict=True))
+    run_preemptible = iter(items.elements)
+    return _named(zip(run_preemptible, run_preemptible, strict=True))
 
 
 @implements("hstore_from_record", context=True)

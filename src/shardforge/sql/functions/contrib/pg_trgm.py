@@ -15,7 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.letters import folded, without_newer
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
@@ -40,7 +40,7 @@ def words_of(text: str) -> Iterator[str]:
     while (start := sliced.run_end(_BETWEEN, text, end)) < len(text):
         end = sliced.run_end(_IN_WORD, text, start)
         yield sliced.cut(text, start, end)
-        breathe()
+        yield_point()
 
 
 def pieces_of(word: str) -> Iterable[str]:

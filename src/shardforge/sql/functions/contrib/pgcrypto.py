@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, on_thread
+from shardforge.scheduler.yielding import on_thread, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.strings.encoding import digested
 from shardforge.sql.functions.strings.text import concatenate, cycled
@@ -88,7 +88,7 @@ def _md5(password: bytes, salt: bytes) -> str:
     join: Callable[[Sequence[bytes]], bytes] = b"".join if len(password) <= sliced.SMALL else sliced.joined
 
     def md5(*pieces: bytes) -> bytes:
-        breathe()
+        yield_point()
         made: bytes = digested(hash_of, join(pieces)).digest()
         return made
 

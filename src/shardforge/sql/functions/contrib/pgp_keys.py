@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.contrib.pgp_packets import (
     Reader,
     authenticated,
@@ -94,7 +94,7 @@ def _power(base: int, exponent: int, modulus: int) -> int:
     result = 1
     for byte in exponent.to_bytes((exponent.bit_length() + 7) // 8):
         result = pow(result, 256, modulus) * pow(base, byte, modulus) % modulus
-        breathe()
+        yield_point()
     return result
 
 
@@ -339,7 +339,7 @@ def _note_signature(key: Key, signature: Reader) -> None:
     signature.take(2)
     hashed = Reader(signature.take(signature.number(4 if version == 6 else 2)))
     while hashed.left:
-        breathe()
+        yield_point()
         field = hashed.take(hashed.length(hashed.number()))
         if len(field) > 1 and field[0] & 0x7F == _KEY_FLAGS:
             key.for_encryption = bool(field[1] & _MAY_ENCRYPT)

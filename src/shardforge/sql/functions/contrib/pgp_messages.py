@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.keywrap import InvalidUnwrap
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.contrib.pgp_keys import Key, encryption_key, keys_of
 from shardforge.sql.functions.contrib.pgp_options import Options
 from shardforge.sql.functions.contrib.pgp_packets import (
@@ -131,7 +131,7 @@ def opened_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
     sealed, decrypt = _parts(message, _FOR_KEY)
     ways: list[Callable[[], _Session]] = []
     for body in sealed:
-        breathe()
+        yield_point()
         for key in keys:
             fields = Reader(body)
             version = fields.number()
@@ -161,7 +161,7 @@ def _opened(ways: list[Callable[[], _Session]], decrypt: Callable[[_Session], by
     """The contents by the first way to the session key that works."""
     failure = corrupt()
     for way in ways:
-        breathe()
+        yield_point()
         try:
             with _library_errors():
                 return _literal(decrypt(way()))
@@ -236,7 +236,7 @@ def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
         sealed = reader.take(min((64 << size) + _TAG_SIZE, reader.left - _TAG_SIZE))
         yield decrypt(start + count.to_bytes(8), sealed, head)
         count, total = count + 1, total + len(sealed) - _TAG_SIZE
-        breathe()
+        yield_point()
     decrypt(start + count.to_bytes(8), reader.rest(), head + total.to_bytes(8))  # this proves that nothing is cut off
 
 
@@ -269,4 +269,4 @@ def _inflated(algorithm: int, data: bytes) -> Iterator[bytes]:
             total += len(made)
             check_length(total)
             yield made
-            breathe()
+            yield_point()

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, on_thread
+from shardforge.scheduler.yielding import on_thread, yield_point
 from shardforge.sql.functions.contrib.pgp_options import ARGON2, DIGESTS, ITERATED, SALTED, SIMPLE, Options
 from shardforge.sql.functions.strings.encoding import digested
 from shardforge.sql.functions.strings.text import concatenate
@@ -78,7 +78,7 @@ def packets(data: bytes) -> Iterator[tuple[int, bytes]]:
     """The type and the body of each packet."""
     reader = Reader(data)
     while reader.left:
-        breathe()
+        yield_point()
         head = reader.number()
         if not head & 0x80:
             raise corrupt()
@@ -88,7 +88,7 @@ def packets(data: bytes) -> Iterator[tuple[int, bytes]]:
         pieces = []
         while 224 <= (first := reader.number()) < 255:
             pieces.append(reader.take(1 << (first & 31)))
-            breathe()
+            yield_point()
         yield head & 63, sliced.joined([*pieces, reader.take(reader.length(first))])
 
 
@@ -219,6 +219,6 @@ def key_of_password(s2k: Reader, password: bytes, size: int) -> bytes:
         for done in range(0, count, len(many) or 1):
             for piece in sliced.slices(memoryview(many)[: count - done], sliced.SMALL):
                 state.update(piece)
-            breathe()
+            yield_point()
         key, zeros = key + state.digest(), zeros + b"\0"
     return key[:size]

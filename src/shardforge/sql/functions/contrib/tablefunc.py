@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.record import Column
 from shardforge.sql.functions.registry import implements
@@ -83,7 +83,7 @@ def _connectby(context: EvalContext, width: int, table: str, key: str, parent: s
     waiting: list[tuple[str, str | None, tuple[str, ...]]] = [(start, None, (start,))]
     number = 0
     while waiting:
-        breathe()
+        yield_point()
         own, above, way = waiting.pop()
         number += 1
         branch = [(rest[0] if rest else "~").join(way)] if rest else []
@@ -112,7 +112,7 @@ def table_reader(function: str, columns: Sequence[Column]) -> Read | None:
         for row in rows(context, len(columns), *args):
             if len(row) != len(columns):
                 raise QueryError("query-specified return tuple and function return type are not compatible", "42804")
-            breathe()
+            yield_point()
             yield tuple(
                 None if text is None else apply_typmod(column.oid, column.typmod, convert(text), False)
                 for text, convert, column in zip(row, inputs, columns, strict=True)

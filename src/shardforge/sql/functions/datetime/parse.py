@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.datetime.template import (
@@ -130,7 +130,7 @@ class _Reader:
 
     def skip_spaces(self) -> None:
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
-            breathe()
+            yield_point()
             self.at += 1
             self.skipped += 1
 
@@ -259,7 +259,7 @@ class _Reader:
     def integer(self, node: TemplateNode, position: int, width: int) -> tuple[int, int]:
         """An integer and how many characters it took."""
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
-            breathe()
+            yield_point()
             self.at += 1
         start, copy = self.at, self.text[self.at : self.at + width]
         if node.fill or self.ends_before_digits(position):

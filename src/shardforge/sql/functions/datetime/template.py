@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 MONTHS = [
     "January",
@@ -179,7 +179,7 @@ def parse_template(template: str) -> Sequence[TemplateNode]:
     nodes: list[TemplateNode] = Pile()
     at = 0
     while at < len(template):
-        breathe()
+        yield_point()
         fill = translated = False
         prefix = template[at : at + 2]
         if prefix in ("FM", "fm", "TM", "tm"):
@@ -207,7 +207,7 @@ def parse_template(template: str) -> Sequence[TemplateNode]:
 def _quoted(template: str, at: int, nodes: list[TemplateNode]) -> int:
     """Adds a quoted literal's characters; answers where it ends."""
     while at < len(template) and template[at] != '"':
-        breathe()
+        yield_point()
         if template[at] == "\\" and at + 1 < len(template):
             at += 1
         nodes.append(TemplateNode(NodeKind.CHARACTER, template[at]))

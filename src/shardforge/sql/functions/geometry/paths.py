@@ -12,7 +12,7 @@ from itertools import chain, pairwise
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen, in_a_row
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.geometry.primitives import (
     bounds,
     box_within,
@@ -40,7 +40,7 @@ def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
     if closed:
         yield points[-1], points[0]
     for edge in pairwise(points):
-        breathe()
+        yield_point()
         yield edge
 
 
@@ -186,7 +186,7 @@ def poly_same(a: Points, b: Points) -> bool:
     if len(a) != len(b):
         return False
     for start, point in enumerate(b):
-        breathe()
+        yield_point()
         if same_point(point, a[0]):
             ahead = chain(range(start, len(b)), range(start))
             back = range(start, start - len(b), -1)
@@ -232,7 +232,7 @@ def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
     while left:
         one, other, first, crossed = left.pop()
         for place in range(first, len(polygon)):
-            breathe()
+            yield_point()
             edge = (polygon[place - 1], polygon[place])
             parts_left: list[Segment] = []
             if on_segment(one, edge):

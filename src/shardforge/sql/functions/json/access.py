@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.codecs import quote
@@ -160,7 +160,7 @@ def object_keys(text: str) -> Iterator[str]:
 
 
 def _stripped(text: str, node: Node) -> str:
-    breathe()
+    yield_point()
     if node.kind == "object":
         parts = frozen(f"{quote(name)}:{_stripped(text, item)}" for name, item in node.fields if item.kind != "null")
         return sliced.enclosed("{", parts, ",", "}")

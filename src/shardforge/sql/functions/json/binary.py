@@ -13,7 +13,7 @@ from decimal import Decimal
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
@@ -174,7 +174,7 @@ def _same_scalar(a: JsonTree, b: JsonTree) -> bool:
 
 def _contains(whole: JsonTree, part: JsonTree) -> bool:
     """Containment below the root, where kinds must match."""
-    breathe()
+    yield_point()
     if isinstance(part, dict):
         return isinstance(whole, dict) and all(
             key in whole and _contains(whole[key], item) for key, item in part.items()

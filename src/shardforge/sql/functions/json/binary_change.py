@@ -14,7 +14,7 @@ from typing import Any
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.codecs import format_tree, ordered_object, quote
@@ -296,7 +296,7 @@ def assign_subscript(
 
 
 def _without_nulls(tree: JsonTree) -> JsonTree:
-    breathe()
+    yield_point()
     if isinstance(tree, LongObject):
         return object_of(LongList((key, _without_nulls(item)) for key, item in tree.items() if item is not None))
     if isinstance(tree, dict):
@@ -313,7 +313,7 @@ def strip_nulls(value: Jsonb) -> Jsonb:
 
 
 def _pretty(tree: JsonTree, indent: str) -> str:
-    breathe()
+    yield_point()
     inner = indent + _INDENT
     if isinstance(tree, dict):
         lines = frozen(f"{inner}{quote(key)}: {_pretty(item, inner)}" for key, item in tree.items())

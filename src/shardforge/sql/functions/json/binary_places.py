@@ -8,7 +8,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.values import JsonTree
 
 
@@ -28,7 +28,7 @@ def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
     at += -at % 4
     if isinstance(tree, Decimal):
         return at + _numeric_size(tree)
-    breathe()
+    yield_point()
     if tree is target:
         found.append(at)
     if isinstance(tree, dict):

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, TypeGuard
 
 from shardforge.errors import QueryError, abridged, unsupported
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.json.binary_places import place_of
@@ -171,7 +171,7 @@ class Evaluator:
 
     def follow(self, steps: Sequence[PathNode], at: int, item: JsonTree, *, unwrap: bool) -> Iterator[JsonTree]:
         """What the steps from `at` on select, starting from one item."""
-        breathe()
+        yield_point()
         if at == len(steps):
             yield item
             return
@@ -288,7 +288,7 @@ class Evaluator:
                 yield from results
 
     def within(self, item: JsonTree, level: int, high: int) -> Iterator[tuple[int, JsonTree]]:
-        breathe()
+        yield_point()
         yield level, item
         if high != LAST_LEVEL and level >= high:
             return

@@ -15,7 +15,7 @@ from functools import lru_cache
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe, parts
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.functions.numbers.integers import numeric_int4
 from shardforge.sql.functions.numbers.numeric import numeric_mul, numeric_round
 from shardforge.sql.functions.registry import implements
@@ -175,7 +175,7 @@ def parse_picture(text: str) -> Picture:
     picture = Picture()
     at = 0
     while at < len(text):
-        breathe()
+        yield_point()
         keyword = next((word for word in _KEYWORDS if text.startswith((word, word.lower()), at)), None)
         if keyword is not None:
             written = text[at : at + len(keyword)]
@@ -185,7 +185,7 @@ def parse_picture(text: str) -> Picture:
         elif text[at] == '"':
             at += 1
             while at < len(text) and text[at] != '"':
-                breathe()
+                yield_point()
                 at += text[at] == "\\" and at + 1 < len(text)
                 picture.nodes.append((text[at], False))
                 at += 1

@@ -12,7 +12,7 @@ from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.numbers.integers import division_by_zero, out_of_range
 from shardforge.sql.functions.numbers.numeric_steps import DIVIDED_AT_ONCE, divided, gcd, precision
 from shardforge.sql.functions.registry import implements
@@ -280,7 +280,7 @@ def _product(low: int, high: int) -> Decimal:
     """Of the numbers from `low` to `high`: by halves, as factors of like size are multiplied soonest."""
     if high - low < 100:
         return Decimal(math.prod(range(low, high + 1)))
-    breathe()
+    yield_point()
     middle = (low + high) // 2
     return EXACT.multiply(_product(low, middle), _product(middle + 1, high))
 

@@ -12,7 +12,7 @@ from decimal import ROUND_DOWN, ROUND_HALF_EVEN, ROUND_UP, Context, Decimal
 from functools import lru_cache
 from typing import Final
 
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.numeric import EXACT
 
 DIVIDED_AT_ONCE: Final = 1000
@@ -48,7 +48,7 @@ def divided(a: Decimal, b: Decimal) -> tuple[Decimal, Decimal]:
         times = max(down.to_integral_value(down.divide(down.plus(rest), leading)), Decimal(1))
         rest = EXACT.subtract(rest, EXACT.multiply(times, divisor))
         quotient = EXACT.add(quotient, times)
-        breathe()
+        yield_point()
     return quotient if a.is_signed() == b.is_signed() else quotient.copy_negate(), rest.copy_sign(a)
 
 
@@ -67,7 +67,7 @@ def gcd(a: Decimal, b: Decimal) -> Decimal:
             a, b = (EXACT.fma(a, x, EXACT.multiply(b, y)).copy_abs() for x, y in ((p, q), (r, s)))
         else:
             a, b = b, divided(a, b)[1]
-        breathe()
+        yield_point()
 
 
 def _cofactors(x: int, y: int) -> tuple[int, int, int, int]:
@@ -103,11 +103,11 @@ def _inverse_root(value: Decimal, digits: int) -> Decimal:
         return work.divide(1, work.sqrt(value))
     guess = _inverse_root(value, digits // 2 + 2)
     square = work.multiply(guess, guess)
-    breathe()
+    yield_point()
     error = work.subtract(1, work.multiply(value, square))
-    breathe()
+    yield_point()
     found = work.fma(guess, work.multiply(error, _HALF), guess)
-    breathe()
+    yield_point()
     return found
 
 
@@ -124,10 +124,10 @@ def exp(context: Context, value: Decimal) -> Decimal:
         count += 1
         short = precision(places + _GUARD_DIGITS)
         term = short.divide(short.multiply(term, short.plus(small)), count)
-        breathe()
+        yield_point()
     for _ in range(halvings):
         total = work.multiply(total, total)
-        breathe()
+        yield_point()
     return context.plus(total)
 
 
@@ -164,8 +164,8 @@ def power(context: Context, base: Decimal, exponent: int) -> Decimal:
     found = base
     for bit in f"{abs(exponent):b}"[1:]:
         found = work.multiply(found, found)
-        breathe()
+        yield_point()
         if bit == "1":
             found = work.multiply(found, base)
-            breathe()
+            yield_point()
     return context.plus(found)

@@ -20,7 +20,7 @@ import regex
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, due, each, on_thread
+from shardforge.scheduler.yielding import due, each, on_thread, yield_point
 from shardforge.sql.types.tokens import patiently
 
 SECONDS_MAX: Final = 10.0
@@ -216,7 +216,7 @@ class Linear:
 
 
 def _asked(match: Callable[..., list[Span]], anchor: Any, subject: Subject, start: int, end: int) -> list[Span]:
-    breathe()
+    yield_point()
     if subject.slow:
         found = on_thread(match, anchor, subject.data, start, end)
         subject.slow = found[0][1] - start > LARGE_TEXT

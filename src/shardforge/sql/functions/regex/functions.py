@@ -13,7 +13,7 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.regex.engines import Found
 from shardforge.sql.functions.regex.translate import Regex, compile_regex
 from shardforge.sql.functions.registry import implements
@@ -196,7 +196,7 @@ def _parts(replacement: str) -> Iterator[str | int]:
             yield meant
             done = at + 2
         at += 2
-        breathe()
+        yield_point()
     if done < len(replacement):
         yield sliced.cut(replacement, done, len(replacement))
 

@@ -15,7 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.letters import lower
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.regex.engines import compiled, escaped
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -38,7 +38,7 @@ def like_matcher(pattern: str) -> Matcher:
         return _unfinished(sliced.cut(pattern, 0, len(pattern) - 1))
     pieces = Pile([_Piece()])
     for part in _PARTS.finditer(pattern):
-        breathe()
+        yield_point()
         many, one, escaped, plain = part.groups(default="")
         if many:
             pieces.append(_Piece())
@@ -90,7 +90,7 @@ class _Piece:
                 if found is not None:
                     return found
                 start += step
-                breathe()
+                yield_point()
             return search(text, start, end)
 
         return in_steps

@@ -15,7 +15,7 @@ from typing import Any, Final
 from shardforge import letters
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.registry import implements
 
 NORMALIZED_AT_ONCE: Final = 1000
@@ -73,10 +73,10 @@ def _pieces(text: str) -> Iterator[str]:
         end = start + NORMALIZED_AT_ONCE
         while end < len(text) and _joins_the_previous(text[end]):
             end += 1
-            breathe()
+            yield_point()
         yield text[start:end]
         start = end
-        breathe()
+        yield_point()
 
 
 def _joins_the_previous(char: str) -> bool:

@@ -14,7 +14,7 @@ from shardforge import letters
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import PIECE, SMALL, STRETCH
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.strings import (
     bpchar_coercion,
@@ -65,7 +65,7 @@ def initcap(text: str) -> str:
 
 
 def _capitalized(word: re.Match[str]) -> str:
-    breathe()
+    yield_point()
     return letters.upper(word[0][0]) + letters.lower(word[0][1:])
 
 
@@ -342,7 +342,7 @@ def unistr(text: str) -> str:
 def _unescaped(text: str) -> Iterator[str]:
     at = high = 0
     while (start := sliced.find(text, "\\", at)) >= 0:
-        breathe()
+        yield_point()
         match = _UNICODE_ESCAPE.match(text, start)
         assert match is not None, "all after the backslash is optional"
         if high and start > at:

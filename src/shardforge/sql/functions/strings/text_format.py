@@ -15,7 +15,7 @@ from shardforge.errors import QueryError, abridged
 from shardforge.letters import folded
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -216,7 +216,7 @@ class _Formatter:
             yield sliced.cut(template, at, start)
             yield self._replace(match)
             at = match.end()
-            breathe()
+            yield_point()
         yield sliced.cut(template, at, len(template))
 
     def _take(self, position: str | None) -> int:
@@ -289,7 +289,7 @@ def _identifier_parts(text: str, *, strict: bool) -> Iterator[str]:
         if not text.startswith(".", at):
             break
         at += 1
-        breathe()
+        yield_point()
     if strict and at < len(text):
         raise _invalid_identifier(text)
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch.match import matches
@@ -77,7 +77,7 @@ class Number(str):
 
 def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
     """The parts of a document that are of these kinds, in order."""
-    breathe()
+    yield_point()
     if isinstance(tree, Decimal | Number):
         if "numeric" in kinds:
             yield f"{tree:f}" if isinstance(tree, Decimal) else str(tree)
@@ -250,7 +250,7 @@ for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
 def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
     """(the tree without words that are left out, what they add to the distance on its left, and on its right)."""
     if isinstance(tree, Word):
-        breathe()
+        yield_point()
         return (None if tree is _STOP else tree), 0, 0
     if isinstance(tree, Not):
         inner, left, right = _cleaned(tree.arg)
@@ -276,7 +276,7 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
         return _STOP
     tree, last = parts[0]
     for part, at in parts[1:]:
-        breathe()
+        yield_point()
         tree = Both(op, tree, part, at - last if op == "<>" else 0)
         last = at
     return tree
@@ -321,7 +321,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
     found: list[list[Query]] = [[]]
     at = count = 0
     while part := _WEB_OPERAND.match(text, at):
-        breathe()
+        yield_point()
         before, phrase, word = (group_of(part, number) for number in (1, 2, 3))
         minuses = sliced.count(before, "-")
         negations = minuses if minuses <= _NEGATIONS_MAX else minuses % 2

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.textsearch.dictionaries import found_by
 from shardforge.sql.functions.textsearch.functions import Number, Pairs, operands_of, read_json, with_configuration
 from shardforge.sql.functions.textsearch.match import holds
@@ -79,10 +79,10 @@ def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool
     """The tokens of a text. Unless all of it is shown, a space stands for each tag."""
     made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
-    breathe()
+    yield_point()
     for count, token in enumerate(tokens(text), 1):
         if count % ROWS == 0:
-            breathe()
+            yield_point()
         dictionaries = config.get(token.kind)
         known = None if dictionaries is None else found_by(dictionaries, token.text[: sliced.STRETCH])
         position += known is not None
@@ -123,7 +123,7 @@ def _covers(tree: Query, pieces: list[_Piece], length_max: int) -> Iterator[tupl
         for end in range(start, len(places)):
             if places[end] - first >= length_max and end > start:
                 break
-            breathe()
+            yield_point()
             if fulfilled(places[start : end + 1]):
                 yield first, places[end]
                 break
@@ -175,7 +175,7 @@ class _Headline:
     def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
         best: tuple[tuple[bool, int, bool], int, int] | None = None
         for cover in covers:
-            breathe()
+            yield_point()
             first, last = self._around(pieces, *cover)
             score = (
                 first <= cover[0] and last >= cover[1],
@@ -303,7 +303,7 @@ def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, option
     def changed(tree: Any) -> Any:
         if isinstance(tree, str):
             return headline(config, tree, query, options)
-        breathe()
+        yield_point()
         if isinstance(tree, dict):
             return object_of(like(tree, ((key, changed(item)) for key, item in tree.items())))
         return like(tree, map(changed, tree)) if isinstance(tree, list) else tree
@@ -319,7 +319,7 @@ def headline_of_json(config: Configuration, document: str, query: str, options: 
             return tree
         if isinstance(tree, str):
             return quote(headline(config, tree, query, options))
-        breathe()
+        yield_point()
         if isinstance(tree, Pairs):
             return sliced.enclosed("{", frozen(f"{quote(name)}:{text(item)}" for name, item in tree.members), ",", "}")
         return sliced.enclosed("[", frozen(map(text, tree)), ",", "]") if isinstance(tree, list) else json.dumps(tree)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch.parser import tokens
@@ -71,7 +71,7 @@ def ts_debug(context: EvalContext, configuration: int, text: str) -> Iterator[_R
     """The tokens of a text, each with its dictionaries, the one that knows it, and what that makes of it."""
     used = mappings(context, configuration)
     for token in tokens(text):
-        breathe()
+        yield_point()
         dictionaries = used.get(token.kind, ())
         found = [(oid, ts_lexize(context, oid, token.text)) for oid in dictionaries]
         known = next((pair for pair in found if pair[1] is not None), found[0] if found else (None, None))

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import in_order
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.textsearch import POSITION_MAX, Both, Not, Query, TsVector, Word, parse_query
@@ -27,7 +27,7 @@ def finder(vector: TsVector) -> Find:
     """Where the words of a query are in a vector."""
 
     def find(word: Word) -> Places | None:
-        breathe()
+        yield_point()
         at = bisect_left(vector, (word.lexeme,))
         found: list[Places] = []
         while at < len(vector) and (
@@ -42,7 +42,7 @@ def finder(vector: TsVector) -> Find:
                 found.append(places)
             at += 1
             if at % ROWS == 0:
-                breathe()
+                yield_point()
         if len(found) <= 1:
             return found[0] if found else None
         return tuple(sorted({place for places in each(found) for place in places}))
@@ -147,7 +147,7 @@ def _weights(given: Array | None) -> tuple[float, ...]:
 
 def _words(tree: Query) -> list[Word]:
     if isinstance(tree, Word):
-        breathe()
+        yield_point()
         return [tree]
     if isinstance(tree, Not):
         return _words(tree.arg)
@@ -179,7 +179,7 @@ def _rank_together(words: list[Word], find: Find, weights: tuple[float, ...]) ->
             if places is None or before is None:
                 continue
             for one in places or _NOWHERE:
-                breathe()
+                yield_point()
                 for other in each(before or _NOWHERE):
                     steps = abs((one >> 2) - (other >> 2))
                     if not steps and places and before:
@@ -229,7 +229,7 @@ def _covers(tree: Query, places: list[_Occurrence]) -> Iterator[tuple[int, int]]
     """(first, last) occurrence of each shortest stretch that fulfils the query."""
 
     def fulfilled(known: dict[Word, list[int]]) -> bool:
-        breathe()
+        yield_point()
         return holds(tree, lambda word: tuple(known[word]) if word in known else None)
 
     start = 0

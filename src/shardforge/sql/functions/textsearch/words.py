@@ -10,7 +10,7 @@ from functools import cache
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import ROWS, breathe
+from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.textsearch.dictionaries import (
     Dictionaries,
@@ -92,7 +92,7 @@ def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
     at = 0
     for count, token in enumerate(tokens(text), 1):
         if count % ROWS == 0:
-            breathe()
+            yield_point()
         responsible = known.get(token.kind)
         if responsible is None or _is_too_long(token.text):
             continue

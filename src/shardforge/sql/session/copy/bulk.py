@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler.sliced import count
-from shardforge.scheduler.yielding import paced
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
@@ -167,7 +167,7 @@ class BulkCopyIn:
             await self._row_by_row()
             return
         data, self._held, self._size = b"".join(self._held), [], 0
-        self._step = asyncio.create_task(paced(self._take(self._load, data, final=final)), name="COPY")
+        self._step = asyncio.create_task(preemptible(self._take(self._load, data, final=final)), name="COPY")
 
     def _use(self, into: Insertion, line_end: str) -> None:
         """Insert with this statement from now on. Whoever reads a later line has to know how the first one ended."""

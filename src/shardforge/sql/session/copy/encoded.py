@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.sliced import count
-from shardforge.scheduler.yielding import paced
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Reading, Sent
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
@@ -100,8 +100,8 @@ class EncodedRows:
         await self._work.call("forget_numbers")
         self._sequences.forget_rowids(self._storage)
         self._into.go_on(self._lines + encoded.line, self._into.rows)
-        await paced(self._into.feed(encoded.data))
-        self._ended = not await paced(self._into.flush())
+        await preemptible(self._into.feed(encoded.data))
+        self._ended = not await preemptible(self._into.flush())
         self._lines = self._into.lines - encoded.line
 
     def _forget_numbers(self) -> None:
@@ -111,7 +111,7 @@ class EncodedRows:
     async def _write(self, encoded: Encoded) -> None:
         before = self._into.rows
         self._into.go_on(self._lines + encoded.line, before)
-        await paced(self._into.insert(encoded, self._source))
+        await preemptible(self._into.insert(encoded, self._source))
         self._made += self._into.rows - before
 
     async def _write_files(self, timestamp: Timestamp, boundaries: Sequence[bytes]) -> list[MadeFile]:

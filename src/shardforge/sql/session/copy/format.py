@@ -11,7 +11,7 @@ from typing import Final
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import find
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.encodings import UTF8, encode
 
 _TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"})
@@ -80,7 +80,7 @@ def large_line(fields: Sequence[Field], form: CopyFormat) -> list[bytes]:
     found: list[bytes] = []
     for part in _large_parts(fields, form):
         found.append(encode(part, form.encoding))
-        breathe()
+        yield_point()
     return found
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import cut, find, text_of
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.session.copy.format import CopyFormat
 from shardforge.sql.session.copy.long import stretch_end
 from shardforge.sql.types.encodings import Decoder
@@ -118,7 +118,7 @@ class LineReader:
         if len(text) > sliced.PIECE and not (self.eol and self.eol in text[: sliced.PIECE]):
             lines, rest = self._cut_with_care(text, final=final)
         elif self.eol and self._is_plain(text):
-            breathe()
+            yield_point()
             lines = text.split(self.eol)
             rest = lines.pop()
         elif not self.eol and "\n" not in text and "\r" not in text and "\\." not in text:

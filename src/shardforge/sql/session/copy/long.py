@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 _ESCAPE_MAX: Final = 4
 """Characters of the longest escape, which is an octal one."""
@@ -37,7 +37,7 @@ def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) ->
         if found.end() < stop or stop == len(text):
             return found.end()
         start = stop
-        breathe()
+        yield_point()
 
 
 def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
@@ -46,7 +46,7 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
         stop = min(portion_end(text, start, escape), end)
         yield text[start:stop]
         start = stop
-        breathe()
+        yield_point()
 
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:

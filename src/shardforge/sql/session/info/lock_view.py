@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from shardforge.ids import TxnId
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -71,7 +71,7 @@ def table_finder(snapshot: CatalogSnapshot) -> Callable[[bytes], int | None]:
     """A function from a row's key to the oid of its table."""
     spans: list[tuple[bytes, bytes, Callable[[bytes], bool] | None, int]] = []
     for table in snapshot.tables():
-        breathe()
+        yield_point()
         space = IndexSpace(table, table.indexes[0])
         spans += [(start, end, space.owner(), table.id) for start, end in space.whole()]
     exact = {start: table for start, _, owns, table in spans if owns is None}

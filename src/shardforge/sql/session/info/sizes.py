@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import QueryError
 from shardforge.ids import ShardId
 from shardforge.keys import meta_key, prefix_end
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -103,7 +103,7 @@ class Sizes:
         here: set[ShardId] = set()
         for start, end in spans:
             for shard, low, high in store.coordinator.router.shards_of(start, end):
-                breathe()
+                yield_point()
                 number = shard.replica.id
                 sizes[number] = sizes.get(number) or shard.replica.size_bytes
                 engine = shard.replica.engine if shard.local else self._followed(number)

@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe, unbroken
+from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
 
@@ -42,4 +42,4 @@ def _names(text: str) -> Iterator[str]:
         if name:
             yield name
         at = end + 1
-        breathe()
+        yield_point()

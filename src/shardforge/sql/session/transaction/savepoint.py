@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from shardforge.errors import TransactionError
-from shardforge.scheduler.yielding import in_turns
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import DeferralMark
 
@@ -92,7 +92,7 @@ class Savepoints:
         transaction = session.open_transaction
         assert transaction is not None, "a savepoint begins one"
         del self._all[offset + 1 :]
-        await in_turns(transaction.rollback_to, savepoint.mark)  # if it is cancelled, the block fails
+        await run_preemptible(transaction.rollback_to, savepoint.mark)  # if it is cancelled, the block fails
         self._restore(savepoint)
         session.large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment, NameUses, tree
 from shardforge.sql.bind.dispatch import bind
 from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
@@ -104,7 +104,7 @@ class Printer:
 
     def term(self, node: Node) -> Term:
         """An expression in its own type."""
-        breathe()
+        yield_point()
         ((name, inner),) = node.items()
         handler = _handlers.get(name)
         if handler is None:

@@ -14,7 +14,7 @@ from typing import Final, NoReturn, TypeAlias
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.floats import parse_float8
@@ -89,7 +89,7 @@ class _Reader:
 
     def go_on(self) -> None:
         """To the next token, "" at the end."""
-        breathe()
+        yield_point()
         found = _TOKEN.match(self.text, self.at)
         assert found is not None, "any text has a next token or ends"
         self.at, self.token = found.end(), group_of(found, 1)

@@ -16,7 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.json_texts import pairs_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
-from shardforge.scheduler.yielding import breathe, each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
@@ -65,7 +65,7 @@ def parse_hstore(text: str) -> Hstore:
 def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
     at = _behind_space(text, 0)
     while at < len(text):
-        breathe()
+        yield_point()
         key = _KEY.match(text, at)
         if key is None:
             raise _broken(text, len(text) if text[at] == '"' else at)

@@ -15,7 +15,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.letters import without_newer
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -121,7 +121,7 @@ def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     tokens: deque[tuple[Any, ...]] = deque()
     at, end = 0, len(text.rstrip())
     while at < end:
-        breathe()
+        yield_point()
         found = token.match(text, at)
         if found is None:
             raise QueryError("operand syntax error", "42601")
@@ -130,7 +130,7 @@ def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     tokens.append(("", None, None))
 
     def operand() -> Any:
-        breathe()
+        yield_point()
         sign, name, modifiers = tokens.popleft()
         if name is not None:
             return ("word", name, modifiers)

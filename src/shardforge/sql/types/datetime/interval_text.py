@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.datetime.calendar import (
     DAYS_PER_MONTH,
     MONTHS_PER_YEAR,
@@ -304,7 +304,7 @@ def _decode_iso(text: str) -> _Sum:
     in_date = True
     have_field = False
     while reader.at < len(text):
-        breathe()
+        yield_point()
         if text[reader.at] == "T":
             in_date, have_field = False, False
             reader.at += 1

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 
 
 class Problem(enum.Enum):
@@ -165,7 +165,7 @@ class _Scanner:
         while at < len(text) and text[at] in allowed:
             at += 1
             if at > _MAX_WORKSPACE:
-                breathe()
+                yield_point()
         self.at = at
 
 
@@ -176,7 +176,7 @@ def tokenize(text: str) -> list[Token]:
     used = 0
     while scanner.at < len(text):
         if scanner.at > _MAX_WORKSPACE:
-            breathe()
+            yield_point()
         char = text[scanner.at]
         if char in _SPACE:
             scanner.at += 1

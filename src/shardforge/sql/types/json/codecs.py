@@ -22,7 +22,7 @@ from shardforge.json_texts import json_string
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen, in_order
 from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import ROWS, breathe, each
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -154,7 +154,7 @@ def format_tree(tree: JsonTree) -> str:
         return "false"
     if isinstance(tree, Decimal):
         return format(tree, "f")
-    breathe()
+    yield_point()
     if isinstance(tree, dict):
         if len(tree) <= ROWS:
             return sliced.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")

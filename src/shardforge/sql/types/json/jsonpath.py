@@ -16,7 +16,7 @@ from shardforge.errors import QueryError, abridged
 from shardforge.json_texts import json_string as quote
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen, in_a_row
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.long_numbers import DIGITS_MAX
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.regex_parser import parse_regex
@@ -140,7 +140,7 @@ def _tokens(text: str) -> list[Token]:
     found: list[Token] = Pile()
     at = 0
     while at < len(text):
-        breathe()
+        yield_point()
         match = _TOKEN.match(text, at)
         if match is None:
             raise _error(text[at])
@@ -203,7 +203,7 @@ class _Parser:
             raise self.fail()
 
     def take(self) -> Token:
-        breathe()
+        yield_point()
         token = self.tokens[self.at]
         self.at += 1
         return token
@@ -487,7 +487,7 @@ def format_path(path: JsonPath) -> str:
 
 
 def _format(node: PathNode, *, brackets: bool) -> str:
-    breathe()
+    yield_point()
     kind, parts = node.kind, node.parts
     if kind in ("string", "variable"):
         return ("$" if kind == "variable" else "") + quote(str(node.value))

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import ROWS, breathe, bury_tree, hide
+from shardforge.scheduler.yielding import ROWS, bury_tree, hide, yield_point
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ class LongList(list[T]):
         left = iter(items)
         while some := list(islice(left, ROWS)):
             self.extend(some)
-            breathe()
+            yield_point()
 
     def __del__(self) -> None:
         if self:

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.text import Node, members_in, scan, too_deep
 from shardforge.sql.types.json.windows import SPACE, Reader, reader
 
@@ -70,7 +70,7 @@ def _object(text: str, start: int, skip: Reader) -> Node:
     fields: list[tuple[str, Node]] = members_in(text)
     at = _space(text, start + 1)
     while text[at] != "}":
-        breathe()
+        yield_point()
         name, end = skip(at)
         value = _value(text, _space(text, _space(text, end) + 1), skip)
         fields.append((name, value))
@@ -84,7 +84,7 @@ def _array(text: str, start: int, skip: Reader) -> Node:
     items: list[Node] = members_in(text)
     at = _space(text, start + 1)
     while text[at] != "]":
-        breathe()
+        yield_point()
         items.append(_value(text, at, skip))
         at = _space(text, items[-1].end)
         if text[at] == ",":

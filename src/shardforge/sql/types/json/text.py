@@ -13,7 +13,7 @@ from typing import Any
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.json.windows import AT_ONCE
 
@@ -136,7 +136,7 @@ class _Scanner:
                 high = ""
                 for start in range(at, end, sliced.PIECE):
                     found += text[start : min(start + sliced.PIECE, end)]
-                    breathe()
+                    yield_point()
             at = end
             char = text[at : at + 1]
             if not char or (char == "\\" and at + 1 >= len(text)):
@@ -147,7 +147,7 @@ class _Scanner:
                 return found
             if char != "\\":
                 raise invalid(f"Character with value 0x{ord(char):02x} must be escaped.")
-            breathe()
+            yield_point()
             escape = text[at + 1]
             at += 2
             if escape == "u":
@@ -196,7 +196,7 @@ class _Scanner:
     # Values -----------------------------------------------------------------------------------
 
     def node(self) -> Node:
-        breathe()
+        yield_point()
         start = self.start
         if self.kind == "{":
             return self.object(start)

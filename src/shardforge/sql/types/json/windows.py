@@ -13,7 +13,7 @@ from json import JSONDecoder
 from typing import Any, Final
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import breathe
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.long_numbers import shortened
 
@@ -79,7 +79,7 @@ class _Windows:
         singly_until = 0
         at = sliced.run_end(SPACE, text, at + 1)
         while members or not text.startswith(last, at):
-            breathe()
+            yield_point()
             name = None
             if last == "}":
                 self._behind('"', at)
@@ -103,7 +103,7 @@ class _Windows:
 
         `ending`: how the member before them ended, with its comma.
         """
-        breathe()
+        yield_point()
         window = self._text[at : at + WINDOW]
         comma = window.rfind(ending) + len(ending) - 1
         if comma < len(ending):
@@ -162,7 +162,7 @@ class _Windows:
                 raise ValueError("a string has no end")
             pieces.append(self._decoder.decode(f'"{run[0]}"'))
             at = run.end()
-            breathe()
+            yield_point()
         return sliced.text_of(pieces), at + 1
 
     def _number(self, at: int) -> tuple[Any, int]:
