@@ -85,7 +85,7 @@ reshaping: $(READY) $(TESTED)/.ready  ## simulated clusters whose members and sh
 	$(PYTEST) tests/sim --ignore tests/sim/test_simulation.py
 
 e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
-	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/test_compiled_build.py
+	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/project/test_compiled_build.py
 
 bench: $(READY) $(RUNS)/.ready  ## one node beside PostgreSQL, three beside synchronous standbys and etcd; about 45 minutes
 	$(RUNS)/bin/python -m bench.versus_postgres
@@ -108,22 +108,22 @@ bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and Postg
 	$(RUNS)/bin/python -m bench.tpcc
 
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
-	$(RUNS)/bin/python -m tests.e2e.kill_harness --kills 200
+	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
 chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 15 minutes
-	$(RUNS)/bin/python -m tests.e2e.chaos_harness --nodes 4 --rounds 100
+	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 4 --rounds 100
 
 spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
-	timeout 1800 $(RUNS)/bin/python -m tests.e2e.spread_harness --kills 2
+	timeout 1800 $(RUNS)/bin/python -m tests.e2e.harnesses.spread --kills 2
 
 disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, beside reads and deletes; needs root to mount it; about 6 minutes
-	$(RUNS)/bin/python -m tests.e2e.full_disk_harness
+	$(RUNS)/bin/python -m tests.e2e.harnesses.full_disk
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
-	$(RUNS)/bin/python -m tests.e2e.failover_harness --kills 50
+	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50
 
 sim: $(READY)  ## a simulated cluster under faults: every workload, ten seeds
 	$(BIN)/shardforge sim --runs 10
@@ -132,7 +132,7 @@ sim-soak: $(READY) $(TESTED)/.ready  ## thousands of seeds; about an hour
 	SIM_SEEDS=5000 $(PYTEST) tests/sim
 
 fuzz: $(READY) $(TESTED)/.ready  ## more examples for the parsers of bytes
-	HYPOTHESIS_PROFILE=soak $(PYTEST) tests/property tests/e2e/test_wire_fuzz.py
+	HYPOTHESIS_PROFILE=soak $(PYTEST) tests/property tests/e2e/clients/test_wire_fuzz.py
 
 proto: $(READY)  ## after a change of proto/database.proto
 	$(BIN)/python -m grpc_tools.protoc --proto_path=shardforge/v1=proto --python_out=src --pyi_out=src \

@@ -14,7 +14,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import checked
-from tests.unit.test_functions_golden import SETTINGS
+from tests.unit.sql.functions.test_golden import SETTINGS
 
 NUMERICS = st.builds(
     lambda digits, scale: checked(Decimal(digits).scaleb(-scale)),

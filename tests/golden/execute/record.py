@@ -1,6 +1,6 @@
 """Asks a PostgreSQL 15 for the answers to the statements of a file here, and writes them into it.
 
-    EXECUTE_DSN="host=... dbname=scratch" python -m tests.golden.execute.record enums
+    EXECUTE_DSN="host=... dbname=scratch" python -m tests.golden.execute.record types/enums
 
 The database's public schema is replaced. A statement to record is a line `{"sql": "..."}`.
 """

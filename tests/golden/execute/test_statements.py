@@ -15,7 +15,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from tests.inprocess import run_text, running_node, session_of
 
-FILES = sorted(Path(__file__).parent.glob("*.jsonl"))
+FILES = sorted(Path(__file__).parent.glob("*/*.jsonl"))
 
 
 async def _differences(lines: list[str]) -> list[str]:

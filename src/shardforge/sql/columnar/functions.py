@@ -3,7 +3,7 @@
 A template names the arguments {0}, {1} ...; DuckDB raises an error where PostgreSQL does (an integer out of range), and
 any error sends the query back to rows. Numerics have rules of their own, for the digits that PostgreSQL shows.
 
-`tests/unit/test_columns_functions.py` compares every template with the Python function over edge values.
+`tests/unit/sql/columnar/test_functions.py` compares every template with the Python function over edge values.
 """
 
 from __future__ import annotations

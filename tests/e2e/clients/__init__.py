@@ -1,0 +1,1 @@
+"""Real drivers, frameworks and tools against a real node."""

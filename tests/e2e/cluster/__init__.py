@@ -1,0 +1,1 @@
+"""Clusters of real processes: failover, partitions, and shards that split, merge and move."""

@@ -1,0 +1,23 @@
+"""Money is moved, numbers are inserted and lists appended to while real nodes are killed, paused and cut off.
+
+`make chaos-soak` does the same for a quarter of an hour.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harnesses.chaos import run
+from tests.e2e.partitions import partitionable
+
+pytestmark = pytest.mark.e2e
+
+
+KINDS = ("kill the leading", "cut the leading", "pause", "split")
+
+
+def test_nothing_is_wrong_while_nodes_are_disturbed(tmp_path: Path) -> None:
+    with partitionable() as network:
+        run(tmp_path, network, nodes=3, rounds=4, seed=1, only=KINDS)

@@ -1,0 +1,1 @@
+"""Operating real nodes: backups, damage, full disks, imports, recovery and upgrades."""

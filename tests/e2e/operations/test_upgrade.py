@@ -1,0 +1,76 @@
+"""A cluster of the released version is upgraded node by node, and takes every kind of write meanwhile."""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from shardforge.storage.layout import DataDirectory
+from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.waiting import until
+from tests.paths import ROOT
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+ROWS = 12_000
+LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(50_000))
+"""More than one entry of the log takes."""
+
+
+@pytest.fixture(params=["d327bbb", "8de1cde7"])
+def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
+    """The source of a release."""
+    archive = subprocess.run(["git", "archive", request.param, "src"], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("this is no clone with the whole history")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    return tmp_path / "src"
+
+
+def write(connection: psycopg.Connection, stage: int) -> None:
+    connection.execute(f"CREATE TABLE t{stage} (id int PRIMARY KEY, s text, a int[])")
+    with connection.cursor().copy(f"COPY t{stage} (id, s) FROM STDIN") as copy:
+        copy.write("".join(f"{number}\trow {number}\n" for number in range(1, ROWS)))
+    connection.execute(f"CREATE INDEX ON t{stage} (length(s))")
+    connection.execute(f"INSERT INTO t{stage} VALUES (0, %s, %s::int[])", (LARGE, [None, *range(ROWS)]))
+
+
+def check(connection: psycopg.Connection, stage: int) -> None:
+    assert connection.execute(f"SELECT count(*) FROM t{stage} WHERE length(s) > 0").fetchone() == (ROWS,)
+    assert connection.execute(f"SELECT s, a FROM t{stage} WHERE id = 0").fetchone() == (LARGE, [None, *range(ROWS)])
+
+
+def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)})
+    try:
+        cluster.grow(3)
+        monkeypatch.setenv("PGPASSWORD", "a good one")
+        with cluster.connect() as connection:
+            connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'")
+        for stage in range(4):
+            if stage:
+                node = cluster.nodes[stage]
+                assert node.stop() == 0
+                node.settings = {name: value for name, value in node.settings.items() if name != "PYTHONPATH"}
+                node.start()
+                cluster.settle()
+            with cluster.connect() as connection:
+                write(connection, stage)
+                for earlier in range(stage + 1):
+                    check(connection, earlier)
+        cluster.verify()
+        until(lambda: all(DataDirectory.key_in(node.data)[1] for node in cluster.nodes.values()))
+        assert len({DataDirectory.key_in(node.data) for node in cluster.nodes.values()}) == 1
+        for node in cluster.nodes.values():
+            node.kill()
+            node.start()
+            cluster.settle()
+        assert [node["alive"] for node in cluster.status()["nodes"]] == [True] * 3
+        with pytest.raises(AssertionError, match="needs the cluster key"):
+            cluster.add()
+    finally:
+        cluster.kill()

@@ -1,0 +1,1 @@
+"""SQL features that need real processes or real connections."""

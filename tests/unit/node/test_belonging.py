@@ -1,0 +1,102 @@
+"""A node that has left is told so, whoever is asked; an election, a partition and a stranger's question end nobody."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, Timestamp
+from shardforge.node.agent import REPORT
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.membership.address import ANNOUNCE, Announcement
+from shardforge.node.reports import AddressBook, pack, unpack
+from shardforge.txn.closed import Closed
+from tests.asynchronous import given_by
+from tests.unit.node.test_serving_terms import Three, on_three, until
+
+
+async def told(three: Three, asked: int, about: int) -> str:
+    network = three.fabric.nodes[NodeId(asked % 3 + 1)]
+    body = pack(Announcement(NodeId(about), "127.0.0.1:1"))
+    return unpack(await network.call(NodeId(asked), ANNOUNCE, body, 5), str)
+
+
+@given_by(on_three)
+async def test_the_rows_say_who_belongs(three: Three):
+    serving = await three.serving()
+    await until(lambda: serving.controller is not None)
+    await until(lambda: all(n.peering and n.peering.leading_node() for n in three.nodes.values()))
+    for asked in (1, 2, 3):
+        said = [await told(three, asked, about) for about in (1, 2, 3, 4)]
+        assert said == ["active", "active", "active", ""]
+
+
+@given_by(on_three)
+async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monkeypatch):
+    monkeypatch.setattr("shardforge.node.membership.address.UNASKED_SECONDS", 0.2)
+    monkeypatch.setattr("shardforge.node.membership.address.LOOK_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.controller.loop.SILENT_SECONDS", 0.5)
+    # A healthy node is heard once a round: with rounds as long as the silence, it would count as silent too.
+    monkeypatch.setattr("shardforge.node.controller.loop.ROUND_SECONDS", 0.05)
+
+    lost = three.nodes[(await three.serving()).id % 3 + 1]
+    ends = {n: asyncio.ensure_future(node.dismissed()) for n, node in three.nodes.items()}
+    three.fabric.isolate(lost.id)
+
+    def controller() -> ClusterController | None:
+        """That of whoever serves now: on a busy machine leaderships move at any time."""
+        return next((n.controller for n in three.nodes.values() if n is not lost and n.controller is not None), None)
+
+    def left() -> bool:
+        found = controller()
+        return found is not None and any(m.id == lost.id and m.state == "left" for m in found.members)
+
+    async with asyncio.timeout(30):
+        while not left():
+            found = controller()
+            if found is not None and lost.id in found.sight().silent:
+                assert not any(end.done() for end in ends.values()), "cut off is not gone"
+                with suppress(DatabaseError):  # or it is on its way already
+                    await found.decommission(lost.id)
+            await asyncio.sleep(0.01)
+    assert not ends[lost.id].done()
+    three.fabric.cut.clear()
+    await until(ends[lost.id].done)
+    assert ends[lost.id].result() is None
+    assert [end.done() for end in ends.values()].count(True) == 1
+    for end in ends.values():
+        end.cancel()
+
+
+@given_by(on_three)
+async def test_without_a_leader_nobody_is_told_anything(three: Three):
+    serving = await three.serving()
+    for number in three.nodes:
+        if number != serving.id:
+            three.fabric.isolate(NodeId(number))
+    three.fabric.cut -= {(NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)), (NodeId(3), NodeId(1))}
+    await until(lambda: not serving.instance)
+    with pytest.raises(DatabaseError):
+        await told(three, serving.id, 2)
+
+
+@given_by(on_three)
+async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three: Three):
+    """A leader that stood still asks once more before it notices that another one leads."""
+
+    serving = await three.serving()
+    await until(lambda: serving.controller is not None)
+    nodes = list(three.nodes.values())
+    await until(lambda: all(n.peering and n.peering.book.serving == serving.id for n in nodes))
+    before = nodes[serving.id % 3]
+    assert serving.peering is not None
+    book = serving.peering.book
+    late = AddressBook(book.version + 10**9, before.id, book.nodes, term=book.term - 1)
+    body = pack((late, Closed(Timestamp(0), {})))
+    for node in nodes:
+        if node is not before:
+            await three.fabric.nodes[before.id].call(node.id, REPORT.name, body, 5)
+    assert all(n.peering and n.peering.book.serving == serving.id for n in nodes)

@@ -1,0 +1,59 @@
+"""Damaged data on the leading node: transactions wait until they are repaired, and go on."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from unittest.mock import patch
+
+from shardforge.ids import META_SHARD
+from shardforge.node import Node
+from shardforge.storage.memory import MemoryEngine
+from tests.asynchronous import given_by
+from tests.inprocess import run, session_of
+from tests.unit.node.test_serving_terms import FAST, Three, on_three, until
+
+CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=400))
+
+
+def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
+    """Leaders change only if somebody wants that, however busy the machine is."""
+    with (
+        patch("tests.unit.node.test_serving_terms.FAST", CALM),
+        patch("shardforge.shard.repair.online.SECONDS_MAX", 60.0),
+        patch("shardforge.txn.participant.REPLACED_SECONDS", 60.0),
+    ):
+        on_three(test)
+
+
+def spoil(node: Node) -> None:
+    """Let the disk lose all rows and definitions of a node."""
+    assert node.host is not None
+    for replica in node.host.replicas:
+        assert isinstance(replica.engine, MemoryEngine)
+        replica.engine.spoiled = frozenset(key for key in replica.engine.pairs if key.startswith(b"v"))
+        replica.cache.clear()
+
+
+@given_by(on_calm_three)
+async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
+    node = await three.serving()
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b int)")
+    await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 100) g")
+    served = node.instance
+    spoil(node)
+    assert await run(session, "SELECT sum(b) FROM t") == [(100,)]
+    await run(session, "BEGIN ISOLATION LEVEL SERIALIZABLE")
+    await run(session, "SELECT sum(b) FROM t")
+    spoil(node)
+    await run(session, "UPDATE t SET b = 2 WHERE a = 1")
+    spoil(node)
+    await run(session, "COMMIT")
+    spoil(node)
+    await run(session, "CREATE TABLE u AS SELECT * FROM t WHERE b = 2")
+    assert await run(session, "SELECT a FROM u") == [(1,)]
+    assert node.host is not None
+    await until(lambda: all(replica.damage is None for replica in node.host.replicas))
+    assert node.instance is served, "it goes on leading"
+    assert node.host.find(META_SHARD).leader_term

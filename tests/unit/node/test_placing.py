@@ -1,0 +1,252 @@
+"""`shard move` and `shard scatter` on four nodes of one process: what they do, and what is refused by SQLSTATE."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+import pytest
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, ShardId
+from shardforge.node import Founding, Node
+from shardforge.node.controller.loop import ClusterController
+from shardforge.raft.confchange import Change, ChangeKind, ConfChange
+from tests.asynchronous import given_by
+from tests.inprocess import run, session_of
+from tests.unit.node.test_serving_terms import FAST, Three, until
+
+SECONDS_MAX = 40.0
+
+
+class Four(Three):
+    """Four nodes, of which each shard has three."""
+
+    count, factor = 4, 3
+
+    async def start(self) -> None:
+        founders = dict.fromkeys(range(1, self.count + 1), "")
+        for number in founders:
+            replication = replace(FAST.replication, factor=self.factor)
+            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number), replication=replication)
+            network = self.fabric.network(NodeId(number))
+            self.nodes[number] = Node(config, founding=Founding("", founders, network=network))
+        await asyncio.gather(*(node.start() for node in self.nodes.values()))
+
+    async def settled(self) -> tuple[Node, ClusterController]:
+        """The leading node, once every shard has three voters and nothing changes."""
+        serving = await self.serving()
+        await until(lambda: serving.controller is not None and _at_rest(serving.controller))
+        assert serving.controller is not None
+        return serving, serving.controller
+
+
+def _at_rest(controller: ClusterController) -> bool:
+    sights = controller.shards()
+    return len(sights) == 4 and all(controller.view().settled(one.members) for one in sights)
+
+
+class Two(Four):
+    """Two nodes, of which each shard has one."""
+
+    count, factor = 2, 1
+
+
+def on_four(test: Callable[[Four], Awaitable[None]], kind: type[Four] = Four) -> None:
+    async def body() -> None:
+        four = kind()
+        await four.start()
+        try:
+            async with asyncio.timeout(SECONDS_MAX):
+                await test(four)
+        finally:
+            await four.stop()
+
+    asyncio.run(body())
+
+
+def voters(controller: ClusterController, shard: int) -> set[int]:
+    return set(controller.sight_of(ShardId(shard)).members.voters)
+
+
+def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
+    """A node that votes in the shard, the serving one if it does, and one that does not."""
+    there = voters(controller, shard)
+    leader = controller.sight_of(ShardId(shard)).leader
+    source = leader if leader in there else min(there)
+    return NodeId(source), NodeId(({1, 2, 3, 4} - there).pop())
+
+
+@given_by(on_four)
+async def test_a_replica_moves_with_its_data_and_is_not_moved_back(four: Four) -> None:
+    serving, controller = await four.settled()
+    session = session_of(serving)
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
+    await run(session, "INSERT INTO t SELECT g, repeat('x', 100) FROM generate_series(1, 500) g")
+    source, target = homes(controller, 1)
+    other = next(node for node in four.nodes.values() if node is not serving)
+    await other.operations.move(ShardId(1), source, target)  # of any node
+    await until(lambda: voters(controller, 1) == {1, 2, 3, 4} - {source})
+    assert ShardId(1) in controller.history.resting()
+    session = session_of(await four.serving())
+    assert await run(session, "SELECT count(*), max(a) FROM t") == [(500, 500)]
+    await run(session, "INSERT INTO t SELECT g, 'y' FROM generate_series(501, 600) g")
+    assert await run(session, "SELECT count(*) FROM t") == [(600,)]
+
+
+@given_by(on_four, kind=Two)
+async def test_sessions_go_on_while_the_only_replica_of_a_shard_moves(two: Four) -> None:
+    serving, controller = await two.settled()
+    session = session_of(serving)
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
+    await run(session, "INSERT INTO t SELECT generate_series(1, 500)")
+    held = next(shard for shard in SHARDS if voters(controller, shard) == {serving.id})
+    other = NodeId(3 - serving.id)
+    await serving.operations.move(ShardId(held), serving.id, other)
+    assert voters(controller, held) == {other}
+    await run(session, "INSERT INTO t SELECT generate_series(501, 600)")
+    assert await run(session, "SELECT count(*) FROM t") == [(600,)]
+    assert serving.controller is controller, "it served all the time"
+
+
+@given_by(on_four)
+async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
+    serving, controller = await four.settled()
+    source, target = homes(controller, 1)
+    operations = serving.operations
+
+    async def refused(shard: int, source: int, target: int) -> str:
+        with pytest.raises(DatabaseError) as caught:
+            await operations.move(ShardId(shard), NodeId(source), NodeId(target))
+        return caught.value.sqlstate
+
+    assert await refused(99, source, target) == "42704"
+    assert await refused(1, source, 9) == "42704"
+    assert await refused(1, target, source) == "42704"
+    assert await refused(1, source, next(iter(voters(controller, 1) - {source}))) == "42710"
+    spare = ({1, 2, 3, 4} - voters(controller, 0)).pop()
+    assert await refused(0, serving.id, spare) == "55000"
+    moving = asyncio.create_task(operations.move(ShardId(1), source, target))
+    await asyncio.sleep(0)
+    assert await refused(1, source, target) == "55006"
+    await moving
+
+
+@given_by(on_four)
+async def test_a_move_that_ends_otherwise_is_said_to_have(four: Four, *, monkeypatch: pytest.MonkeyPatch) -> None:
+    serving, controller = await four.settled()
+    shard = ShardId(1)
+    _, target = homes(controller, 1)
+    source = NodeId(next(iter(voters(controller, 1) - {serving.id})))
+    begin = controller.history.begin
+    monkeypatch.setattr(controller.history, "begin", lambda moves, _: begin(moves, -1_000.0))
+    with pytest.raises(DatabaseError) as caught:
+        await serving.operations.move(shard, source, target)  # it has begun long ago
+    assert caught.value.sqlstate == "55000"
+
+
+SHARDS = (1, 2, 3)
+"""Those that hold rows."""
+
+
+def spread(controller: ClusterController) -> dict[int, int]:
+    """How many shards each node votes in, the emptiest node first."""
+    counts = {node: sum(node in voters(controller, s) for s in SHARDS) for node in (1, 2, 3, 4)}
+    return dict(sorted(counts.items(), key=lambda one: (one[1], one[0])))
+
+
+@given_by(on_four)
+async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None:
+    serving, controller = await four.settled()
+    session = session_of(serving)
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
+    rows = "SELECT g, repeat('x', 100) FROM generate_series(1, 500) g"
+    await run(session, f"INSERT INTO t {rows}")
+    assert [*spread(controller).values()] == [2, 2, 2, 3]
+    source, target = [*spread(controller)][:2]
+    shard = next(s for s in SHARDS if {source, target} & voters(controller, s) == {source})
+    await serving.operations.move(ShardId(shard), NodeId(source), NodeId(target))
+    await until(lambda: [*spread(controller).values()] == [1, 2, 3, 3])
+    other = next(node for node in four.nodes.values() if node is not serving)
+    with pytest.raises(DatabaseError) as caught:
+        await other.operations.scatter("shardforge", "public", "nothing")
+    assert caught.value.sqlstate == "42P01"
+    moves, _ = await other.operations.scatter("shardforge", "public", "t")
+    assert moves == 1
+    await until(lambda: not controller.history.under_way)
+    await until(lambda: [*spread(controller).values()] == [2, 2, 2, 3])
+    assert await run(session_of(await four.serving()), "SELECT count(*) FROM t") == [(500,)]
+    assert await serving.operations.scatter("", "", "") == (0, 0), "even already"
+
+
+async def nothing() -> None:
+    """A round in which nothing is done."""
+
+
+@given_by(on_four)
+async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it(
+    four: Four, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, controller = await four.settled()
+    shard = ShardId(1)
+    _, target = homes(controller, 1)
+    before = controller.sight_of(shard)
+    assert before.leader is not None
+    old = before._replace(applied=10**9)
+    host = four.nodes[target].host
+    assert host is not None
+    await until(lambda: host.find(shard) is None)  # the round that settled it drops it last
+    monkeypatch.setattr(controller, "_round", nothing)
+    await controller._create(before.descriptor, target)
+    learns = ConfChange((Change(ChangeKind.ADD_LEARNER, target),))
+    assert await controller._leaders.change(before.leader, shard, learns)
+    replica = host.find(shard)
+    assert replica is not None
+    await until(lambda: target in replica.members.learners)
+    await controller._remove_spare({shard: old})
+    assert host.find(shard) is replica
+    leaves = ConfChange((Change(ChangeKind.REMOVE, target),))
+    assert await controller._leaders.change(before.leader, shard, leaves)
+    async with asyncio.timeout(10):
+        while host.find(shard) is not None:  # as rounds would do it
+            await controller._remove_spare({shard: old})
+            await asyncio.sleep(0.01)
+
+
+@given_by(on_four)
+async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
+    four: Four, *, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def broken() -> None:
+        raise RuntimeError("a mistake")
+
+    serving, controller = await four.settled()
+    monkeypatch.setattr(controller, "_round", broken)
+    controller.wake()
+    await until(lambda: serving.controller not in (None, controller))
+    assert "the cluster's controller ended" in caplog.text
+    again = serving.controller
+    assert again is not None
+    await until(lambda: len(again.view().ready) == len(four.nodes))
+
+
+@given_by(on_four)
+async def test_a_supervisor_that_fails_while_it_is_ended_does_not_begin_again(
+    four: Four, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serving, controller = await four.settled()
+    reached = asyncio.Event()
+
+    async def failing() -> None:
+        reached.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise RuntimeError("a mistake")
+
+    monkeypatch.setattr(controller, "_round", failing)
+    controller.wake()
+    await reached.wait()
+    async with asyncio.timeout(10):
+        await serving.stop()

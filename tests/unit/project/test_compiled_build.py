@@ -1,0 +1,253 @@
+"""The compiled build: its lists are true, and what was compiled runs. Every other test tells whether it is right."""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import enum
+import gc
+import importlib.util
+import inspect
+import os
+import pkgutil
+import subprocess
+import sys
+import tracemalloc
+from collections import defaultdict
+from functools import cache
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import msgspec
+import pytest
+
+import shardforge
+from shardforge.adapters.clock import SystemClock
+from shardforge.scheduler import sliced
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.telemetry import COMPILED
+from tests.inprocess import run, running_node, session_of
+from tests.paths import ROOT
+
+
+@cache
+def hook() -> ModuleType:
+    spec = importlib.util.spec_from_file_location("hatch_build", ROOT / "hatch_build.py")
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def is_native(cls: type) -> bool:
+    """Whether mypyc makes the class a struct; the standard library's own kinds of class stay as they are."""
+    return not issubclass(cls, (enum.Enum, BaseException, tuple)) and not getattr(cls, "_is_protocol", False)
+
+
+def test_the_lists_name_modules_of_today() -> None:
+    build = hook()
+    compiled = build.modules()
+    interpreted = [f"{build.PACKAGE}.{name}" for name in build.INTERPRETED]
+    assert len({*compiled, *interpreted}) == len(compiled) + len(interpreted)
+    for module in [*compiled, *interpreted]:
+        assert (ROOT / build.source_of(module)).is_file(), module
+
+
+@cache
+def nodes() -> dict[type[ast.AST], list[tuple[str, Any]]]:
+    """The nodes of all compiled modules, by their kind, each with its place."""
+    found: dict[type[ast.AST], list[tuple[str, Any]]] = defaultdict(list)
+    for module in hook().modules():
+        for node in ast.walk(ast.parse((ROOT / hook().source_of(module)).read_text(encoding="utf-8"))):
+            found[type(node)].append((f"{module}, line {getattr(node, 'lineno', 0)}", node))
+    return found
+
+
+def test_what_mypyc_refuses_stays_out_of_compiled_modules() -> None:
+    for place, function in nodes()[ast.AsyncFunctionDef]:
+        yields = any(isinstance(node, ast.Yield) for node in ast.walk(function))
+        assert not yields, f"{place}: an asynchronous generator belongs into an interpreted module"
+
+
+def test_compiled_modules_search_no_tuple_that_is_unpacked_there() -> None:
+    """mypyc crashes on `x in (a, *b)`."""
+    for place, node in nodes()[ast.Compare]:
+        parts = [part for found in node.comparators if isinstance(found, ast.Tuple | ast.List) for part in found.elts]
+        assert not any(isinstance(part, ast.Starred) for part in parts), f"{place}: give the tuple a name"
+
+
+def waits(statements: list[ast.stmt]) -> bool:
+    """Whether something is awaited in these statements, functions within them aside."""
+    found: list[ast.AST] = list(statements)
+    while found:
+        node = found.pop()
+        if isinstance(node, ast.Await | ast.AsyncFor | ast.AsyncWith):
+            return True
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+            found += ast.iter_child_nodes(node)
+    return False
+
+
+def test_compiled_modules_wait_for_nothing_while_they_handle_an_exception() -> None:
+    """By mypyc all coroutines share what is handled: one raises the exception of another, or none, and Python ends."""
+    for place, node in nodes()[ast.Try]:
+        assert not waits(node.finalbody), f"{place}: shardforge.scheduler.cleanup.followed_by waits after work"
+        for handler in node.handlers:
+            assert not waits(handler.body), (
+                f"{place}: wait behind the handler, or by shardforge.scheduler.cleanup.undone_by"
+            )
+    for place, _ in nodes()[ast.AsyncWith]:
+        raise AssertionError(f"{place}: shardforge.scheduler.cleanup.followed_by waits after work")
+
+
+def test_compiled_modules_name_exceptions_of_two_types_differently() -> None:
+    """mypyc gives the name the type of the first, and the second is a TypeError."""
+    for place, function in nodes()[ast.FunctionDef] + nodes()[ast.AsyncFunctionDef]:
+        types: dict[str, str] = {}
+        for node in ast.walk(function):
+            if isinstance(node, ast.ExceptHandler) and node.name and node.type:
+                caught = ast.unparse(node.type)
+                assert types.setdefault(node.name, caught) == caught, place
+
+
+def test_errors_of_compiled_modules_have_no_attributes_of_their_class() -> None:
+    """mypyc leaves them out, so that instances have those of the base."""
+    for place, node in nodes()[ast.ClassDef]:
+        if any(ast.unparse(base).endswith(("Error", "Exception")) for base in node.bases):
+            assert not any(isinstance(part, ast.Assign | ast.AnnAssign) for part in node.body), f"{place}: {node.name}"
+
+
+def test_compiled_modules_await_nothing_in_finally() -> None:
+    """mypyc then raises whatever exception is being handled anywhere at that moment, as if it were the block's own."""
+    for place, node in nodes()[ast.Try]:
+        waits = [n for part in node.finalbody for n in ast.walk(part) if isinstance(n, ast.Await)]
+        assert not waits, f"{place}: push the call to an AsyncExitStack instead"
+
+
+def test_compiled_modules_name_no_attribute_that_is_a_word_of_c() -> None:
+    """mypyc puts an underscore before the name, and `__thread` is a keyword."""
+    words = "thread asm inline const signed volatile typeof restrict alignof attribute label real imag complex int128"
+    for place, node in nodes()[ast.Attribute]:
+        assert node.attr not in {f"_{word}" for word in words.split()}, place
+
+
+def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
+    compiled = set(hook().modules())
+    for found in pkgutil.walk_packages(shardforge.__path__, "shardforge."):
+        if found.name == "shardforge.__main__":
+            continue
+        for name, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
+            if cls.__module__ == found.name and found.name not in compiled:
+                natives = [b for b in cls.__mro__ if b.__module__ in compiled and is_native(b)]
+                assert not natives, f"{found.name}.{name} needs its module compiled"
+
+
+@pytest.mark.skipif(COMPILED, reason="tested with the source")
+def test_types_are_right_where_pip_builds(tmp_path: Path) -> None:
+    """That environment has few libraries. An error there makes the build of everybody who installs a plain one."""
+    tmp_path.joinpath("msgspec").symlink_to(Path(msgspec.__file__).parent)
+    checked = [str(hook().source_of(module)) for module in hook().modules()]
+    mypy = [sys.executable, "-m", "mypy", "--no-site-packages", f"--cache-dir={tmp_path / 'cache'}"]
+    environment = {**os.environ, "MYPYPATH": str(tmp_path)}
+    found = subprocess.run(
+        [*mypy, f"--config-file={hook().settings(tmp_path)}", *checked],
+        cwd=ROOT,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert found.returncode == 0, found.stdout
+
+
+@pytest.mark.skipif(Path(sys.prefix).name != ".venv-compiled", reason="about the environment of the compiled build")
+def test_the_fast_build_is_compiled_where_there_is_a_compiler() -> None:
+    """A build that cannot compile becomes a plain one with a warning, which nobody reads in a log."""
+    assert COMPILED or hook().why_no_compiler()
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+def test_what_was_compiled_runs() -> None:
+    for module in hook().modules():
+        origin = importlib.import_module(module).__file__
+        assert origin is not None
+        assert not origin.endswith(".py"), module
+
+
+@pytest.mark.parametrize("layouts", [1, 2])
+def test_the_codec_of_a_plan_is_no_cycle(layouts: int) -> None:
+    """A compiled function within a function is one. A cached plan is old, and old cycles are seldom freed."""
+    gc.collect()
+    codec = RowCodec([[(1, 23), (2, 25)]] * layouts)
+    assert codec.decoder([1])(codec.encode((7, "seven"))) == ("seven",)
+    del codec
+    assert gc.collect() == 0
+
+
+LONG_TEXTS = {
+    "grown": lambda text: sliced.grown([text, text]),
+    "changed": lambda text: sliced.changed(text, str.upper),
+    "quoted": lambda text: sliced.quoted(text, repr),
+    "translated": lambda text: sliced.translated(text, {120: 121}),
+    "backwards": sliced.backwards,
+    "cut": lambda text: sliced.cut(text, 1, len(text)),
+    "enclosed": lambda text: sliced.enclosed("(", [text, "y"], text, ")"),
+}
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+@pytest.mark.parametrize("name", LONG_TEXTS)
+def test_a_long_text_grows_in_place(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that is copied for each piece is there twice for a moment, and takes the square of its length."""
+    text = "x" * (16 * sliced.PIECE)
+    monkeypatch.setattr(
+        "shardforge.scheduler.text_moves._ROOM", len(LONG_TEXTS[name](text))
+    )  # untouched room would count
+    tracemalloc.start()
+    try:
+        made = LONG_TEXTS[name](text)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 1.5 * len(made)
+
+
+def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
+    """From Python 3.12 on, three arguments cause a warning."""
+    thrown = []
+
+    class Awaited:
+        def __await__(self):
+            return self
+
+        def __next__(self):
+            return None
+
+        def throw(self, *error):
+            thrown.append(error)
+
+    monkeypatch.setattr(asyncio, "sleep", lambda _: Awaited())
+    sleeping, cancelled = SystemClock().sleep(1), asyncio.CancelledError()
+    sleeping.send(None)
+    sleeping.throw(cancelled)
+    assert thrown == [(cancelled,)]
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+def test_a_transaction_of_compiled_modules() -> None:
+    async def answer() -> list[tuple[object, ...]]:
+        async with running_node() as node:
+            session = session_of(node)
+            assert not inspect.isfunction(type(session).prepare), "the session is interpreted"
+            for text in (
+                "CREATE TABLE t (id int PRIMARY KEY, v text)",
+                "INSERT INTO t VALUES (1, 'one'), (2, 'two')",
+                "UPDATE t SET v = v || '!' WHERE id = 2",
+                "DELETE FROM t WHERE id = 1",
+            ):
+                await run(session, text)
+            return await run(session, "SELECT id, v FROM t")
+
+    assert asyncio.run(answer()) == [(2, "two!")]

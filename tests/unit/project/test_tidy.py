@@ -1,0 +1,297 @@
+"""The rules of the house that a tool can check: sizes, doors, purity, words."""
+
+from __future__ import annotations
+
+import ast
+import pkgutil
+import re
+from collections import Counter
+from functools import cache
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from shardforge.sql.catalog import descriptors, named_objects
+from tests.paths import ROOT
+
+SOURCE = ROOT / "src" / "shardforge"
+FILES = sorted(f for f in SOURCE.rglob("*.py") if "_pb2" not in f.name)  # those are generated
+LINES_MAX = 600
+FILES_IN_FOLDER_MAX = 44
+
+DOORS = {
+    "greenlet": {"adapters/pacing.py", "adapters/stacks.py"},
+    "rocksdict": {
+        "storage/rocksdb/checks.py",
+        "storage/rocksdb/errors.py",
+        "storage/rocksdb/memory.py",
+        "storage/rocksdb/options.py",
+        "storage/rocksdb/waits.py",
+        "storage/rocksdb/engine.py",
+        "storage/sst/writer.py",
+    },
+    "prometheus_client": {"adapters/metrics.py"},
+    "opentelemetry": {"adapters/tracing.py"},
+    "structlog": {"adapters/logs.py"},
+    "openpyxl": {"importer/workbooks.py"},
+    "obstore": {"backup/place.py"},
+    "cryptography": {
+        "backup/blocks.py",
+        "sql/functions/contrib/pgcrypto.py",
+        "sql/functions/contrib/pgp_keys.py",
+        "sql/functions/contrib/pgp_messages.py",
+        "sql/functions/contrib/pgp_packets.py",
+    },
+    "bcrypt": {"sql/functions/contrib/pgcrypto.py"},
+    "duckdb": {
+        "sql/columnar/copy.py",
+        "sql/columnar/overlays.py",
+        "sql/columnar/queries.py",
+        "sql/columnar/table_copy.py",
+    },
+    "numpy": {
+        "sql/bulk/encoding.py",
+        "sql/bulk/entries.py",
+        "sql/bulk/numbers.py",
+        "sql/bulk/runs.py",
+        "sql/bulk/seen.py",
+        "sql/bulk/texts.py",
+        "sql/types/contrib/vector.py",
+        "sql/types/contrib/vector_math.py",
+        "storage/sst/even_tables.py",
+        "storage/rows/key_order.py",
+        "storage/sst/pairs.py",
+        "storage/rows/rowblocks.py",
+        "storage/rows/rowcolumns.py",
+        "storage/rows/versions.py",
+    },
+    "pyarrow": {
+        "client/frames.py",
+        "importer/arrow_files.py",
+        "sql/bulk/conversions.py",
+        "sql/bulk/encoding.py",
+        "sql/bulk/entries.py",
+        "sql/bulk/jobs.py",
+        "sql/bulk/kept.py",
+        "sql/bulk/runs.py",
+        "sql/bulk/seen.py",
+        "sql/bulk/terms.py",
+        "sql/bulk/texts.py",
+        "sql/columnar/answers.py",
+        "sql/columnar/arrow.py",
+        "sql/columnar/arrow_texts.py",
+        "sql/columnar/copy.py",
+        "sql/columnar/files.py",
+        "sql/columnar/overlays.py",
+        "sql/columnar/queries.py",
+        "sql/columnar/table_copy.py",
+        "sql/session/copy/columns.py",
+        "storage/sst/even_tables.py",
+        "storage/rows/key_order.py",
+        "storage/sst/long_scans.py",
+        "storage/sst/pairs.py",
+        "storage/rows/rowblocks.py",
+        "storage/rows/rowcolumns.py",
+        "storage/sst/reader.py",
+        "storage/rows/versions.py",
+    },
+    "uvloop": {"adapters/datasync.py", "cli/serve.py"},
+    "grpc": {
+        "server/grpc/health.py",
+        "server/grpc/passing.py",
+        "server/grpc/service.py",
+        "client/__init__.py",
+        "client/calls.py",
+    },
+}
+PURE = (
+    "raft/",
+    "sql/bind/",
+    "sql/plan/",
+    "sql/functions/",
+    "sql/types/",
+    "keys.py",
+    "txn/locks.py",
+    "txn/deadlock.py",
+    "shard/descriptor.py",
+    "shard/command.py",
+    "storage/rows/rowcodec.py",
+    "storage/mvcc.py",
+    "server/pgwire/frontend.py",
+    "server/pgwire/backend.py",
+    "server/pgwire/journal.py",
+    "server/pgwire/routines.py",
+    "server/peer/codec.py",
+    "server/peer/frames.py",
+    "sql/session/copy/format.py",
+    "sql/session/copy/binary.py",
+    "sql/session/copy/fields.py",
+    "sql/session/copy/lines.py",
+    "sql/session/copy/options.py",
+)
+WAITING = {"asyncio", "time", "threading", "socket", "os", "logging"}
+
+NOT_RENUMBERED = {
+    "Grant": "rights options",
+    "DefaultPrivileges": "kind",
+    "Trigger": "name timing events row columns arguments enabled old_table new_table constraint deferrable"
+    " initially_deferred comment",
+    "Parameter": "name mode",
+    "Policy": "name command permissive comment",
+    "Aggregate": "initial final_extra",
+    "Routine": "name language source returns_set kind volatility strict security_definer leakproof parallel cost rows"
+    " settings standard_body library version comment",
+    "Cast": "context method",
+    "Column": "id name typmod not_null identity dropped hidden missing",
+    "IndexColumn": "column_id descending nulls_first operator_class sort_keys",
+    "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
+    " initially_deferred declared_primary nulls_not_distinct clustered replica_identity",
+    "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
+    " delete_columns",
+    "Check": "name validated no_inherit",
+    "Rule": "name event instead enabled comment",
+    "Sharding": "kind shard_key",
+    "Inheritance": "columns",
+    "Partitioning": "strategy",
+    "PartitionBound": "text default keys lower upper modulus remainder",
+    "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
+    " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security",
+    "View": "name version search_path comment column_comments temporary_session options check_option extension"
+    " former_names",
+    "Sequence": "name type_oid start increment minimum maximum cycle cache version comment temporary_session identity"
+    " unlogged",
+    "EnumLabel": "name order",
+    "Enum": "name version comment",
+    "RangeType": "name subtype multirange operator_class difference version comment",
+    "CompositeType": "name version comment",
+    "Domain": "name typmod not_null version comment extension",
+    "Extension": "name version comment",
+    "Operator": "name",
+    "SearchMapping": "token",
+    "SearchConfiguration": "name version comment",
+    "SearchDictionary": "name template options files version comment",
+    "Collation": "name provider locale ctype deterministic encoding library version comment",
+    "ExtendedStatistics": "name columns kinds target version comment",
+    "Schema": "name comment temporary_session",
+    "Database": "name comment ctype template closed",
+    "Role": "name superuser login create_database create_role inherit verifier connection_limit settings comment"
+    " replication bypass_rls valid_until checked",
+}
+"""Fields of descriptors that name no object of the catalog by its oid, neither as a number nor in stored text."""
+
+
+def name_of(file: Path) -> str:
+    return file.relative_to(SOURCE).as_posix()
+
+
+@cache
+def tree(file: Path) -> ast.Module:
+    return ast.parse(file.read_text(encoding="utf-8"))
+
+
+@cache
+def imports(file: Path) -> set[str]:
+    found: set[str] = set()
+    for node in ast.walk(tree(file)):
+        if isinstance(node, ast.Import):
+            found |= {alias.name.split(".")[0] for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
+            found.add(node.module.split(".")[0])
+    return found
+
+
+def test_files_are_of_a_readable_size() -> None:
+    sizes = {name_of(file): file.read_text(encoding="utf-8").count("\n") for file in FILES}
+    large = {name: lines for name, lines in sizes.items() if lines > LINES_MAX}
+    assert not large, "they hide two ideas"
+
+
+def test_folders_are_of_a_readable_size() -> None:
+    files = [file for top in (SOURCE, ROOT / "tests") for file in top.rglob("*") if file.is_file()]
+    sizes = Counter(file.parent for file in files if file.suffix not in (".pyc", ".so"))
+    large = {str(folder): count for folder, count in sizes.items() if count > FILES_IN_FOLDER_MAX}
+    assert not large, "they need sub-folders by subject"
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "shardforge:connect",
+        "shardforge.client",
+        "shardforge.config:Config",
+        "shardforge.embedded",
+        "shardforge.errors:DatabaseError",
+        "shardforge.node:Node",
+        "shardforge.testing:Cluster",
+        "shardforge.testing:cluster",
+        "shardforge.testing.plugin",
+        "shardforge.v1.database_pb2",
+        "shardforge.v1.database_pb2_grpc",
+    ],
+)
+def test_public_import_paths_stay(path: str) -> None:
+    """Programs outside the project import these."""
+    assert pkgutil.resolve_name(path)
+
+
+def test_every_module_says_what_it_is() -> None:
+    silent = [name_of(file) for file in FILES if tree(file).body and not ast.get_docstring(tree(file))]
+    assert not silent, "modules without a docstring"
+
+
+def test_each_library_has_one_door() -> None:
+    for file in FILES:
+        for library, doors in DOORS.items():
+            if library in imports(file):
+                assert name_of(file) in doors, f"{name_of(file)} imports {library}"
+
+
+def test_pure_code_does_not_wait() -> None:
+    waiting = [name_of(file) for file in FILES if name_of(file).startswith(PURE) and imports(file) & WAITING]
+    assert not waiting
+
+
+def test_only_tasks_wait_with_a_timeout_of_asyncio() -> None:
+    """From Python 3.12 on, `wait_for` fails outside a task, and statements run in flows."""
+    users = {name_of(file) for file in FILES if "asyncio.wait_for(" in file.read_text(encoding="utf-8")}
+    assert users <= {"cli/backup.py", "node/replica_reads.py", "txn/following.py"}
+
+
+def test_no_unfinished_business() -> None:
+    forbidden = re.compile(
+        r"NotImplementedError|\bTODO\b|\bFIXME\b|except( Exception)?: *pass|# *type: *ignore$",
+        re.MULTILINE,
+    )
+    for file in FILES:
+        assert not forbidden.search(file.read_text(encoding="utf-8")), name_of(file)
+
+
+def test_no_paths_of_one_machine() -> None:
+    machine = re.compile(r"(?<![\w./])/(?:work|root|home/\w+)/")
+    for file in [
+        *FILES,
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("tests/**/*.py"),
+        *ROOT.glob("*.md"),
+    ]:
+        assert not machine.search(file.read_text(encoding="utf-8")), file
+
+
+def test_the_locks_name_no_host_and_pin_the_same_versions() -> None:
+    whole, run = ((ROOT / name).read_text(encoding="utf-8") for name in ("requirements.lock", "requirements-run.lock"))
+    assert "://" not in whole + run
+    assert "--hash=sha256:" in run
+    assert {line for line in run.splitlines() if "#" not in line} < set(whole.splitlines())
+
+
+def test_restores_renumber_each_field_that_names_an_object() -> None:
+    numbers = (SOURCE / "sql" / "catalog" / "numbers.py").read_text(encoding="utf-8")
+    for name, kind in {**vars(descriptors), **vars(named_objects)}.items():
+        if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)) or kind is msgspec.Struct:
+            continue
+        others = NOT_RENUMBERED.get(name, "").split()
+        for field in kind.__struct_fields__:
+            assert field in others or re.search(rf"\b{field}=", numbers), (
+                f"{name}.{field}: restored objects get new oids. Renumber it in catalog/numbers.py, or list it above."
+            )

@@ -1,0 +1,68 @@
+"""Indexes under nondeterministic collations. Statements are in golden/execute/types/loose_collations.jsonl."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardforge.node import Node
+from shardforge.sql.functions.strings import collators
+from shardforge.sql.session.session import Session
+from tests.asynchronous import given_by
+from tests.beside_writers import play as play_with
+from tests.inprocess import failure, run, session_of
+
+SCHEMA = (
+    "create collation ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+    "create table t (id int primary key, email text collate ci unique)",
+    "insert into t select g, 'User' || g || '@example.com' from generate_series(1, 2000) g",
+    "analyze t",
+)
+FOUND = "select id from t where email = 'user7@EXAMPLE.com'"
+
+
+def play(scenario) -> None:
+    play_with(scenario, SCHEMA)
+
+
+@given_by(play)
+async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) -> None:
+    for query in (FOUND, "select id from t where email in ('user7@EXAMPLE.com', 'x')"):
+        assert "t_email_key" in str(await run(session, f"explain {query}"))
+        assert await run(session, query) == [(7,)]
+    ordered = 'select email from t order by email collate "C" limit 2'
+    assert "t_email_key" not in str(await run(session, f"explain {ordered}")), "it is in another order"
+    assert await run(session, ordered) == [("User1000@example.com",), ("User1001@example.com",)]
+
+
+@given_by(play)
+async def test_an_index_by_other_rules_is_not_used_until_it_is_made_anew(node: Node, session: Session) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(collators, "rules_version", lambda locale: "999.1")
+        collators.index_key.cache_clear()
+        other = session_of(node)
+        await run(other, "create table new_catalog ()")
+        assert await run(other, FOUND) == [(7,)], "the table is read"
+        error = await failure(other, "insert into t values (0, 'USER7@example.com')")
+        assert error.sqlstate == "0A000"
+        assert "REINDEX" in error.hint
+        await run(other, "reindex table t")
+        assert (await failure(other, "insert into t values (0, 'USER7@example.com')")).sqlstate == "23505"
+        assert "t_email_key" in str(await run(other, f"explain {FOUND}"))
+    collators.index_key.cache_clear()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "create table a (e text collate ci primary key)",
+        "create table a (e text collate ci unique deferrable)",
+        "create table a (e text references t (email))",
+        "create table a (e text collate ci) partition by list (e)",
+        "create table a (e text collate ci, exclude using btree (e with =))",
+        "create unique index on t (lower(email))",
+        "alter table t alter email type text",
+    ],
+)
+@given_by(play)
+async def test_what_compares_stored_bytes_is_refused(node: Node, session: Session, *, sql: str) -> None:
+    assert (await failure(session, sql)).sqlstate == "0A000"

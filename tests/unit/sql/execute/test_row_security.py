@@ -1,0 +1,67 @@
+"""Row security beyond what statements answer (tests/golden/execute/ddl/policies.jsonl): plans, and other ways in."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardforge.node import Node
+from shardforge.sql.session.session import Session
+from tests.asynchronous import given_by
+from tests.beside_writers import play as play_with
+from tests.inprocess import failure, run, session_of
+
+TABLE = (
+    "create role reader",
+    "create role other",
+    "create table t (id int primary key, tenant text not null, n int)",
+    "create index t_tenant on t (tenant)",
+    "insert into t select g, 'tenant' || g % 50, g from generate_series(1, 2000) g",
+    "grant all on t to reader, other",
+    "alter table t enable row level security",
+    "create policy tenant on t using (tenant = current_setting('app.tenant', true))",
+)
+
+
+def play(scenario) -> None:
+    play_with(scenario, TABLE)
+
+
+@given_by(play)
+async def test_policies_and_comparisons_of_the_query_choose_the_index(node: Node, session: Session) -> None:
+    await run(session, "analyze t")
+    await run(session, "set role reader")
+    await run(session, "set app.tenant = 'tenant7'")
+    assert "t_tenant" in str(await run(session, "explain select count(*) from t"))
+    assert "t_pkey" in str(await run(session, "explain select n from t where id = 57"))
+    assert await run(session, "select n from t where id = 57") == [(57,)]
+    assert await run(session, "select n from t where id = 58") == []
+
+
+@given_by(play)
+async def test_a_cached_plan_is_for_one_role(node: Node, session: Session) -> None:
+    query = "select count(*) from t"
+    await run(session, "create policy all_of_it on t to other using (true)")
+    counts = []
+    for role in ("reader", "other", "reader", "none"):
+        await run(session, f"set role {role}")
+        counts += await run(session, query)
+    assert counts == [(0,), (2000,), (0,), (2000,)]
+
+
+@given_by(play)
+async def test_two_sessions_see_their_own_tenants(node: Node, session: Session) -> None:
+    sessions = [session_of(node) for _ in range(2)]
+    for number, one in enumerate(sessions):
+        await run(one, "set role reader")
+        await run(one, f"set app.tenant = 'tenant{number}'")
+    for number, one in enumerate(sessions):
+        await run(one, "update t set n = -1")
+        assert await run(one, "select distinct tenant from t") == [(f"tenant{number}",)]
+    assert await run(session, "select count(*) from t where n = -1") == [(80,)]
+
+
+@pytest.mark.parametrize("sql", ["copy t from stdin", "copy t to stdout (changefeed)"])
+@given_by(play)
+async def test_ways_around_the_policies_are_refused(node: Node, session: Session, *, sql: str) -> None:
+    await run(session, "set role reader")
+    assert (await failure(session, sql)).sqlstate == "0A000"

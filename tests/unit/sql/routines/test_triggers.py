@@ -1,0 +1,74 @@
+"""Triggers beside other sessions, and where rows come by COPY. What they do otherwise: `test_routines`."""
+
+from __future__ import annotations
+
+import asyncio
+
+from shardforge.node import Node
+from shardforge.sql.session.session import Session
+from tests.asynchronous import given_by
+from tests.inprocess import failure, run, session_of
+from tests.unit.sql.routines.test_routines import on_node
+
+COUNTED = (
+    "create table item (id int primary key, shop int)",
+    "create table shop (id int primary key, items int default 0)",
+    "insert into shop values (1), (2)",
+    """create function counted() returns trigger language plpgsql as $$ begin
+       update shop set items = items + 1 where id = new.shop; return null; end $$""",
+    "create trigger counted after insert on item for each row execute function counted()",
+)
+
+
+async def prepare(session: Session, *statements: str) -> None:
+    for statement in statements:
+        await run(session, statement)
+
+
+async def copied(session: Session, text: str) -> str:
+    """The tag of a COPY of item from STDIN."""
+    prepared = session.prepare("copy item from stdin")
+    assert prepared is not None
+    copy = (await session.run(prepared)).copy_in
+    assert copy is not None
+    await copy.feed(text.encode())
+    tag = await copy.finish()
+    await session.finish_implicit()
+    return tag
+
+
+@given_by(on_node)
+async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(node: Node) -> None:
+    session = session_of(node)
+    await prepare(
+        session,
+        *COUNTED,
+        """create function told() returns trigger language plpgsql as $$ begin
+           raise notice '% % %', tg_when, tg_op, (select count(*) from item); return null; end $$""",
+        "create trigger a before insert on item for each statement execute function told()",
+        "create trigger b after insert on item for each statement execute function told()",
+    )
+    assert await copied(session, "".join(f"{n}\t{n % 2 + 1}\n" for n in range(3000))) == "COPY 3000"
+    assert [notice.message for _, notice in session.notices] == ["BEFORE INSERT 0", "AFTER INSERT 3000"]
+    assert await run(session, "select items from shop order by id") == [(1500,), (1500,)]
+
+
+@given_by(on_node)
+async def test_counters_kept_by_triggers_are_right_under_concurrent_inserts(node: Node) -> None:
+    await prepare(session_of(node), *COUNTED)
+
+    async def insert(worker: int) -> None:
+        session = session_of(node)
+        for number in range(20):
+            await run(session, f"insert into item values ({worker * 100 + number}, {number % 2 + 1})")
+
+    await asyncio.gather(*map(insert, range(5)))
+    assert await run(session_of(node), "select items from shop order by id") == [(50,), (50,)]
+
+
+@given_by(on_node)
+async def test_what_a_trigger_did_is_undone_with_its_statement(node: Node) -> None:
+    session = session_of(node)
+    await prepare(session, *COUNTED, "insert into item values (1, 1)")
+    assert (await failure(session, "insert into item values (2, 1), (1, 2)")).sqlstate == "23505"
+    assert await run(session, "select items from shop order by id") == [(1,), (0,)]
