@@ -1,4 +1,4 @@
-"""A client of the gRPC API: `connect` for plain code, `connect_async` for asyncio.
+"""This package is the client of the gRPC API. Plain code uses `connect`, and asyncio code uses `connect_async`.
 
     with shardforge.client.connect("127.0.0.1:5432") as database:
         database.execute("INSERT INTO note VALUES ($1, $2)", [1, "hello"])

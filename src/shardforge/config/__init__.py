@@ -1,8 +1,8 @@
-"""The configuration: one frozen `Config`, read and checked once, at start.
+"""This package reads and checks the configuration once, at start, and gives it as one frozen `Config`.
 
-Four sources, later ones win: defaults, `shardforge.toml`, environment (`SHARDFORGE_<SECTION>_<KEY>`), flags.
-An unknown section or key, or a bad value, is refused with where it stands, the value and what was expected; nothing
-is guessed.
+It has four sources, of which later ones win: defaults, `shardforge.toml`, environment (`SHARDFORGE_<SECTION>_<KEY>`),
+flags. An unknown section or key, or a bad value, is refused with where it stands, the value and what was expected;
+nothing is guessed.
 """
 
 from __future__ import annotations

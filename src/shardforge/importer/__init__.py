@@ -1,4 +1,4 @@
-"""`shardforge import`: files as people, spreadsheets and programs save them, into tables.
+"""This package implements `shardforge import`: it loads files into tables, as people and programs have saved them.
 
     choices      the options, and the error that asks for one
     columns      columns of a file, and their names in a table

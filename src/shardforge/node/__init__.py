@@ -1,14 +1,19 @@
-"""A running node: it puts all parts together, decides when it serves, and takes care of the cluster.
+"""This package assembles a running node from the other packages, decides when it leads, and manages the cluster.
 
-Start reading at `node.py`. The *leading node* holds all transactions. Every node runs the first two groups of
-files; the third works only on the leading node.
+`Node` is the entry point: it is started from a configuration, and stopped again. Start reading at `node.py`. The
+*leading node* leads the meta shard and holds all transactions. A *leader term* is one period in which it does so.
 
-    identity, membership     identity  joining  admitting  belonging  rows
-    every node's duties      peering  reports  shard_leaders  verifying  following  operations  public  figures
-    the leading node         leading (when it begins)  serving (what it starts)  neighbours (remote shards)
-    the cluster controller   supervisor  controller  overview  shard_moves  splitting  merging
+    joining and belonging    membership/  keyring
+    every node's duties      agent  reports  calls  shard_leaders  admin  public  metrics  space
+    reads on other nodes     follower_reads  replica_reads
+    the leading node         leadership (when a term begins)  term, serving_term (what it starts)  remote_shards
+    the cluster controller   controller/
+    after a loss             recovery  unreadable  commit_outcomes
 
-The decisions behind them are plain functions in `cluster/`.
+The decisions about the cluster are plain functions in `cluster/`; this package collects their input and acts on them.
+
+Invariants: no lock, cache or plan of a leader term outlives it. A stop needs no clean-up to be safe, because every
+start is a recovery.
 """
 
 from shardforge.node.node import Founding, Node

@@ -1,4 +1,4 @@
-"""One member of a Raft group, without any I/O. The host drives it:
+"""This package implements one member of a Raft group, without any I/O. The host drives it:
 
     node = RawNode(config)
     node.tick()                           from time to time
@@ -12,7 +12,7 @@
 
 So every order of events can be tried in a test. `core` handles messages by role (`follower`, `election`, `leader`),
 `log` and `tracker` know what is stored where, `confchange` and `quorum` do the arithmetic of membership, and
-`messages` is what travels.
+`messages` defines the messages.
 
 Invariant: nothing here waits, reads a clock, draws an unseeded number or touches a disk.
 Source: etcd-io/raft (its shape and its test scripts), Ongaro's thesis (the rules).

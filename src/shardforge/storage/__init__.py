@@ -1,13 +1,16 @@
-"""Bytes in key order, and the log that makes them durable; synchronous, and ignorant of SQL and Raft.
+"""This package stores bytes in key order, and the log that makes them durable. It knows neither SQL nor Raft.
+
+A replica has one `Engine` and one log, and calls both synchronously. `mvcc` lays versions over the engine's pairs.
 
     engine      the port: get, scan, write a batch, snapshot, flush, checkpoint
-    memory      a sorted map that can lose what was not flushed
-    rocksdb     one RocksDB instance per shard; the only importer of rocksdict
+    memory      an engine in a sorted map, which can lose what was not flushed
+    rocksdb/    an engine in RocksDB, one instance for each shard
     mvcc        versions, intents, records and the applied index inside one engine
-    rowcodec    a row's columns as bytes, by schema version; valuecodec holds single values
-    wal         one shard's Raft log: segments of checksummed records (wal_format has the bytes)
+    rows/       a row's columns as bytes, by schema version
+    sst/        RocksDB's sorted files, read and written in bulk
+    wal/        one shard's Raft log: segments of checksummed records
     layout      the data directory: names, identity files, the lock
 
-Invariant: an engine never logs; after a crash it is a past state at a known applied index, and the
-entries after that index are in `wal`. A batch is there whole or not at all.
+Invariants: an engine never logs. After a crash it holds an earlier state at a known applied index, and the entries
+after that index are in `wal`. A batch is there whole or not at all.
 """

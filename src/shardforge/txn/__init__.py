@@ -1,4 +1,5 @@
-"""Transactions over many shards. `coordinator.py` is the door: begin, commit, end.
+"""This package runs transactions over many shards. `coordinator.py` is the entry point: it begins, commits and ends
+them.
 
 A transaction keeps its writes in memory and holds row locks. COMMIT follows six rules, which the code quotes by number.
 docs/ARCHITECTURE.md gives the reason and an example for each.
@@ -15,8 +16,9 @@ R5  The record at the anchor key decides whether a transaction is committed. It 
     transaction without a coordinator writes ABORTED there first.
 R6  A new leader answers only after an entry of its own term is applied.
 
-    a transaction     transaction  writes  reads  spans  streamed (large ones)  locks  waits  deadlock
+    a transaction     transaction  writes  reads  spans  locks  waits  deadlock  bulk/ (large ones)
     COMMIT            commit, commit_part  commit_keys  resolver (what a crash left)  oracle, timestamps
-    shards            participant (one shard)  store (all of them)  shardmap  splitting  merging  moving  fences
-    the past          snapshots  garbage  closed  standby, following, followed (reads on other nodes)  feed
+    shards            participant (one shard)  store (all of them)  shards/ (the map, splits, merges)
+    old versions      snapshots  garbage  holds  history  feed
+    replica reads     closed  standby  following  followed  read_index  replica_store
 """

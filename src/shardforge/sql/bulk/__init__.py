@@ -1,13 +1,15 @@
-"""Rows in bulk: files for the storage engine made from whole columns, in a process of its own.
+"""This package makes files for the storage engine from whole columns of rows, in worker processes.
 
-    lines     what a client sends in a COPY, cut into blocks; texts: a block as columns. What PostgreSQL may read
-              otherwise is refused
-    entries   the keys of many rows in an index
-    runs      sorted files of versions; seen: whether a unique key is there twice
-    jobs      what a worker does: loading, and copying what is stored into other indexes or another layout
-    encoding  or only making rows, which a session writes
-    workers   processes that do it, and the same in place
+    lines     cuts what a client sends in a COPY into blocks
+    texts     reads a block as columns, and refuses what PostgreSQL may read otherwise
+    entries   makes the keys of many rows in an index
+    runs      writes sorted files of versions; `seen` finds a unique key that is there twice
+    jobs      loads rows, or copies stored rows into other indexes or another layout
+    encoding  only makes rows, which a session then writes
+    workers   runs the jobs in processes, or in place
 
-Whoever has such work (`session.copy.bulk`, `ddl.backfill.by_workers`) gives it to a worker, and sends the files that
-come back through the logs of the shards (`txn.bulk.ingest`). The event loop does no work a row.
+The callers (`session.copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and send the files that come back
+through the logs of the shards (`txn.bulk.ingest`).
+
+Invariant: with worker processes, the event loop does no work for each row.
 """

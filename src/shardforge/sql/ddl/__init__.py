@@ -1,12 +1,14 @@
-"""DDL: statements that change the catalog. `execute_ddl(node, ctx)` carries one out and returns its command tag.
+"""This package carries out the statements that change the catalog.
 
-dispatch          which function carries out which parse node
-context           DdlContext (the session's side), Ddl (the statement: locks, changes, names)
-definition        column and constraint clauses as written;  table_builder: as descriptors
-dependencies      what a DROP would break
-backfill, bulk    work over a table's rows
-rewrite           all rows written anew, beside writers (catchup) or alone;  conversion: what becomes of a row
-concurrently      an index built while clients write
+A session calls `execute_ddl(node, ctx)`, which returns the command tag. `dispatch` finds the function for the parse
+node. In `context`, `DdlContext` is the session's side, and `Ddl` holds the statement's locks, changes and names.
+
+    tables/  indexes/  views/  routines/  usertypes/  privileges/      statements, by kind of object
+    drop/         DROP, and the dependencies that it follows
+    backfill/     work over a table's rows: index builds and rewrites
+
+Invariants: only `Ddl.apply` writes descriptors, and it writes them into the session's transaction. No two transactions
+change one object at the same time.
 """
 
 from shardforge.sql.ddl.context import DdlContext

@@ -1,4 +1,12 @@
-"""Planning. `plan(bound, catalog)` gives a `Plan`; rules, access paths and join order are in the modules beside."""
+"""The planner turns a bound statement into the plan that the executor runs.
+
+`plan(bound, catalog)` is the entry point. It first rewrites the tree by the `rules`, in their order. `build` then
+chooses access paths (`access`), join methods and sorts, by the coarse row counts of `estimate`. `nodes` defines the
+result, and `explain` prints it.
+
+Invariants: every rule keeps the statement's meaning. Planning works only on its statement and on a snapshot of the
+catalog.
+"""
 
 from shardforge.sql.plan.planner import Plan, plan
 

@@ -1,10 +1,10 @@
-"""Sessions on every node: the node that a client is connected to runs its statements, the leader holds its transaction.
+"""A client's statements run on its gateway, the node that it is connected to; the leading node holds its transaction.
 
 The leader of the meta shard has the session itself: its transaction with the row and table locks, its temporary tables,
-what it listens to. The client's node has a copy of the catalog. It parses, plans and executes, and asks the leader for
+what it listens to. The gateway has a copy of the catalog. It parses, plans and executes, and asks the leader for
 rows, for locks and for the commit, one *step* at a time:
 
-    client's node      `RemoteSession`, `RemoteTransaction`      a statement that runs here
+    gateway    `RemoteSession`, `RemoteTransaction`      a statement that runs here
         | steps        `messages`
     leader             `TransactionService`                      the same session, as if the statement ran there
 

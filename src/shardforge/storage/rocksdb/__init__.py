@@ -1,1 +1,8 @@
-"""The storage engine over RocksDB."""
+"""This package implements the `Engine` port on RocksDB, with one instance for each shard.
+
+Start reading at `engine`. `options` sets an instance up, `memory` is the memory that all instances of a node share, and
+`errors` translates rocksdict's exceptions. `waits`, `sparse` and `large_values` deal with calls that could hold the
+interpreter for long. `checkpoints` lets another process read an engine's state.
+
+Invariant: RocksDB's own write-ahead log is off. The Raft log (`storage.wal`) makes writes durable.
+"""
