@@ -1,4 +1,4 @@
-"""What people ask of placement: that one replica has another home now, or that all are as even as they can be.
+"""The placement that operators ask for: moving one replica now, or making all nodes as even as they can be.
 
 It is carried out as what the plan decides is (`plan.History`), so it is bounded alike, and the shard rests afterwards.
 What the plan would undo is refused: more crowding, or a voter on a node that is not to have any.
@@ -20,11 +20,11 @@ from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 PASSES_MAX = 5
-"""So often a shard may be looked at again: in each pass, one of its replicas moves at the most."""
+"""A shard is examined at most this often. In each pass, at most one of its replicas moves."""
 
 
 class Scattering(NamedTuple):
-    """What makes shards even. Moves of one shard are made one after the other."""
+    """The moves and leader transfers that spread shards evenly. Moves of one shard are made one after the other."""
 
     moves: list[Move]
     transfers: list[Transfer]
@@ -71,7 +71,7 @@ def scattering(
     under_way: Mapping[ShardId, Move],
     serving: NodeId,
 ) -> Scattering:
-    """What makes these shards even, whatever the thresholds and however lately they changed.
+    """Plan how to spread these shards evenly, whatever the thresholds and however lately they changed.
 
     Bytes differ afterwards by about one shard, as far as places and moves under way allow. Shards that the leading node
     votes in are led there, the others evenly.

@@ -29,7 +29,7 @@ class Goal(NamedTuple):
 
     @property
     def nodes(self) -> frozenset[NodeId]:
-        """All that have a replica."""
+        """All nodes that have a replica."""
         return self.voters | self.learners
 
 
@@ -44,7 +44,7 @@ def nodes_of(members: ConfState) -> set[NodeId]:
 
 
 class Step(NamedTuple):
-    """What to do next for one shard: give nodes an empty replica, and then change the group."""
+    """The next step for one shard: give nodes an empty replica, and then change the group."""
 
     create: tuple[NodeId, ...]
     change: ConfChange
@@ -80,7 +80,7 @@ def next_step(
 
 
 def without(members: ConfState, node: NodeId, working: Collection[NodeId]) -> ConfChange | None:
-    """The change that removes a replica that has to be made anew; None: too few of the others work."""
+    """The change that removes a replica that has to be rebuilt; None: too few of the others work."""
     change = ConfChange((Change(ChangeKind.REMOVE, node),))
     voters = voters_of(members) - {node}
     return change if voters and not members.voters_outgoing and _bears(members, change, working) else None

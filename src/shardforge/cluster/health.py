@@ -1,4 +1,4 @@
-"""Which replicas do not do what they are there for, and why: damaged, stopped, silent, stuck, or far behind.
+"""Finds the replicas that do not work, and says why: damaged, stopped, silent, stuck, or far behind.
 
 A replica is behind as long as it has not applied what its leader had applied when that was looked at last; so one that
 keeps up under load is never behind for long, however many entries it lacks.
@@ -16,7 +16,7 @@ BEHIND_SECONDS = 10.0
 """A replica that is behind for so long does not count as one."""
 
 Problems: TypeAlias = dict[ShardId, dict[NodeId, str]]
-"""What is wrong with replicas, in words, by shard and node."""
+"""The replicas' problems in words, by shard and node."""
 
 
 class ReplicaState(NamedTuple):
@@ -33,10 +33,10 @@ class GroupState(NamedTuple):
     """One shard's group."""
 
     applied: int
-    """By its leader."""
+    """The index that the group's leader has applied."""
     voters: Collection[NodeId]
     replicas: Mapping[NodeId, ReplicaState]
-    """Those of which their nodes have told."""
+    """The replicas that their nodes have reported."""
 
 
 class _Awaited(NamedTuple):
@@ -45,13 +45,13 @@ class _Awaited(NamedTuple):
 
 
 class Health:
-    """What is known of all replicas; all times in seconds of one monotonic clock."""
+    """The health of all replicas. All times are in seconds of one monotonic clock."""
 
     def __init__(self) -> None:
         self.problems: Problems = {}
-        """As of the last look."""
+        """The problems that the last check found."""
         self.working: dict[ShardId, set[NodeId]] = {}
-        """Whose replicas vote and answer, damaged ones included."""
+        """The nodes whose replicas vote and answer, damaged ones included."""
         self._awaited: dict[tuple[ShardId, NodeId], _Awaited] = {}
         self._stuck: dict[tuple[ShardId, NodeId], _Awaited] = {}
         """The replicas whose logs have more than they have applied, and since when they stand at that entry."""

@@ -1,4 +1,4 @@
-"""Which node leads each shard: one that goes on voting, a preferred one, or the one among its voters with room for it.
+"""Chooses each shard's leader: a node that goes on voting, a preferred one, or the voter with room for it.
 
 A leader that is to lose its vote hands over first, to a voter that stays and answers. With a preferred node, every
 shard that has a voter there is led there: sessions run on that node, and read and write much cheaper what it leads
@@ -18,7 +18,7 @@ from shardforge.cluster.placement import ShardState, View
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 IDLE_LOAD = 1.0
-"""What a shard at rest counts for, in requests a second: so leaders are spread where nothing happens too."""
+"""The load of an idle shard, in requests a second. With it, leaders are spread where nothing happens too."""
 
 
 class Transfer(NamedTuple):
@@ -65,7 +65,7 @@ def transfers_of(
 
 
 def weight(shard: ShardState) -> float:
-    """What leading a shard counts for."""
+    """The weight of leading a shard."""
     return shard.load + IDLE_LOAD
 
 
@@ -81,7 +81,7 @@ def _heir(
     prefer: NodeId | None,
     led: Mapping[NodeId, float],
 ) -> NodeId | None:
-    """Who had best lead a shard; None: nobody may."""
+    """The best node to lead a shard; None if no node may."""
     voters = (NodeId(node) for node in shard.members.voters)
     able = [node for node in voters if _may_lead(view, shard, node, goal)]
     return min(able, key=lambda node: (node != prefer, led[node], node), default=None)

@@ -1,4 +1,4 @@
-"""Which nodes answer: alive, silent, or down for so long that others take their place.
+"""Tracks whether nodes answer: each is alive, silent, or down for so long that others take its place.
 
 Silence is what the leading node did not hear while it listened. A node that was never heard counts from the moment
 at which listening began, so a new leading node takes nobody for lost; time in which this process stood still is not
@@ -34,7 +34,7 @@ class Liveness:
         self._down_after = down_after
 
     def listen(self, now: float) -> None:
-        """Say that this process runs; to be called every round. A long pause starts the count of silence anew."""
+        """Say that this process runs; to be called every round. A long pause restarts the count of silence."""
         if now - self._listened_at > self._silent_after:
             self._listening_since = now
         self._listened_at = now
@@ -48,7 +48,7 @@ class Liveness:
         self.heard_at.pop(node, None)
 
     def silence(self, node: NodeId, now: float) -> float:
-        """For how many seconds the node was listened to in vain."""
+        """The seconds for which this process has listened to the node in vain."""
         if node == self._own:
             return 0.0
         return now - max(self.heard_at.get(node, self._listening_since), self._listening_since)

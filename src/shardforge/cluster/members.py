@@ -20,7 +20,7 @@ from shardforge.keys import meta_key
 
 ACTIVE = "active"
 DRAINING = "draining"
-"""Its replicas are being moved away; then it has left."""
+"""The node's replicas are being moved away; then it has left."""
 LEFT = "left"
 
 
@@ -34,13 +34,13 @@ class Member(msgspec.Struct, frozen=True):
     version: str = ""
     joined_us: int = 0
     observer: bool = False
-    """Its replicas never vote."""
+    """An observer's replicas never vote."""
     locality: str = ""
     """Where it stands, as tags from the widest place to the narrowest: "zone=a,host=h1"."""
     machine: NodeId | None = None
     """The first process of its machine, if it is a further one (`processes.py`)."""
     process: int = 1
-    """Its number there."""
+    """The number of the process on its machine."""
 
     @property
     def may_vote(self) -> bool:
@@ -71,7 +71,7 @@ def decode_member(value: bytes) -> Member:
 
 
 def present(members: Iterable[Member]) -> list[Member]:
-    """Those that have not left, by id."""
+    """The members that have not left, by id."""
     return sorted((m for m in members if m.state != LEFT), key=lambda member: member.id)
 
 
@@ -81,7 +81,7 @@ def further(members: Iterable[Member], machine: NodeId) -> list[Member]:
 
 
 def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
-    """Those whose place a new process of their machine takes: it has their number, so their data is gone."""
+    """The members whose place a new process of their machine takes: it has their number, so their data is gone."""
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]
 

@@ -1,4 +1,4 @@
-"""Which neighbours may become one shard. PURE.
+"""Chooses the neighbours that may become one shard. PURE.
 
 Both together hold less than a quarter of what splits a shard, and are asked less than half of it: so the merged shard
 is far from being split again. A boundary that was made by hand is sticky: it stays until it goes by hand.
@@ -14,13 +14,13 @@ from shardforge.cluster.placement import ShardState
 from shardforge.ids import META_SHARD, ShardId
 
 SMALL_SHARE = 0.25
-"""Of `max_shard_size`."""
+"""A shard is small below this share of `max_shard_size`."""
 QUIET_SHARE = 0.5
-"""Of `max_shard_load`."""
+"""A shard is quiet below this share of `max_shard_load`."""
 
 
 class Limits(NamedTuple):
-    """What is too much."""
+    """The limits that a merge must stay within."""
 
     size: int
     """Bytes of one shard: `max_shard_size`."""

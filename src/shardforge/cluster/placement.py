@@ -76,10 +76,10 @@ class View:
         self.sight = sight
         self.factor = factor
         self.able = frozenset(member.id for member in active if not member.observer)
-        """Those on which voters belong."""
+        """The nodes on which voters belong."""
         self.up = self.able - sight.down
         self.ready = (self.able & sight.alive) - frozenset(full)
-        """Those that a replica may be moved to."""
+        """The nodes that a replica may be moved to."""
         self.observers = frozenset(member.id for member in active if member.observer)
         self.places = _Places({member.id: places(member.locality) for member in active})
         self._depth = self.places.depth
@@ -173,7 +173,7 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
 
 
 def _stay(view: View, members: ConfState, held: Mapping[NodeId, int], leader: NodeId | None) -> list[NodeId]:
-    """Who votes and may go on: the new half of a joint configuration first, the leader among the first."""
+    """The voters that may stay: the new half of a joint configuration first, the leader among the first."""
 
     def preference(node: NodeId) -> tuple[bool, bool, NodeId]:
         return node not in view.sight.alive, node != leader, node

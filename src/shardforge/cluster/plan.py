@@ -1,4 +1,4 @@
-"""What to do with all shards in one round: whose replicas go where now, and who hands over leadership.
+"""Plans one round for all shards: which replicas move now, and which leaders hand over.
 
 Repairs come before moves, and of the repairs those of shards that have the fewest voters left. At most `moves_max`
 shards get a new copy at a time, whatever for; copies under way go on, the others wait. Changes that copy nothing
@@ -19,7 +19,7 @@ from shardforge.cluster.rebalance import Balance, byte_moves, movable, spread_mo
 from shardforge.ids import NodeId, ShardId
 
 REST_SECONDS = 60.0
-"""So long a shard is left alone after it was moved, split, merged or handed over."""
+"""A shard is left alone for this long after it was moved, split, merged or handed over."""
 MOVE_SECONDS = 900.0
 """A move that takes longer is given up."""
 
@@ -103,7 +103,7 @@ def _over(view: View, shard: ShardState, move: Move) -> bool:
 
 
 class Settings(NamedTuple):
-    """What bounds a plan."""
+    """The bounds of a plan."""
 
     balance: Balance
     moves_max: int = 4
@@ -114,14 +114,14 @@ class Settings(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """One round. A shard with neither is where it belongs, or waits for its turn."""
+    """The plan of one round. A shard with neither is where it belongs, or waits for a later round."""
 
     goals: dict[ShardId, Goal]
-    """Of shards that are not where they belong, and may take their next step now."""
+    """The goals of shards that are not where they belong, and may take their next step now."""
     moves: list[Move]
-    """Those that begin now; they are in `goals` and in the history."""
+    """The moves that begin now; they are in `goals` and in the history."""
     transfers: list[Transfer]
-    """To be made before the shard's next step."""
+    """The leader transfers that come before a shard's next step."""
 
 
 def plan_of(

@@ -80,5 +80,5 @@ def number_of(folder: str) -> int:
 
 
 def surplus(names: list[str], count: int) -> list[str]:
-    """Of the names in a data directory, the folders of processes beyond `count`."""
+    """The folders of processes beyond `count`, among the names in a data directory."""
     return sorted(name for name in names if number_of(name) > count)

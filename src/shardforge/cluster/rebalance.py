@@ -1,4 +1,4 @@
-"""Which replicas move to another node, so that none is much fuller than its due and none is crowded without need.
+"""Chooses replicas to move, so that no node is much fuller than its share and none is crowded without need.
 
 What is compared is where everything ends once what is under way has ended, so a move that was decided is never decided
 again. A shard whose replicas share places that they need not share moves first. Then bytes. A node's due is the mean,
@@ -20,7 +20,7 @@ from shardforge.cluster.placement import Move, ShardState, View
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 TARGETS_EACH = 4
-"""So many of the emptiest nodes of each widest place are looked at."""
+"""This many of the emptiest nodes of each widest place are looked at."""
 BISECTIONS = 40
 MIB = 1024 * 1024
 
@@ -107,7 +107,7 @@ def byte_moves(
 
 
 def due_shares(view: View) -> dict[NodeId, float]:
-    """What share of all bytes is due to each node: the same for all, as far as replicas can be kept apart then.
+    """The share of all bytes that is due to each node: the same for all, as far as replicas can be kept apart then.
 
     Of every shard a widest place has `level` replicas or one more, or as many as it has nodes.
     """

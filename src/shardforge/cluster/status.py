@@ -1,4 +1,4 @@
-"""The cluster as `shardforge cluster status --json` prints it: a stable document for scripts, made of plain figures.
+"""The cluster as `shardforge cluster status --json` prints it: a stable document for scripts, made of plain values.
 
 Names only get added, never changed or removed; docs/monitoring.md lists them.
 PURE.
@@ -58,7 +58,7 @@ class Known(NamedTuple):
 
 
 def counts(document: Mapping[str, Any]) -> Known:
-    """The same of a document."""
+    """The counts of under-replicated and unavailable shards in a status document."""
     return Known(document["under_replicated_shards"], document["unavailable_shards"])
 
 

@@ -1,4 +1,4 @@
-"""What people ask of a cluster, on whichever node they ask it: how it is, that a node leaves, that one is given up.
+"""The administrative requests that any node accepts: cluster status, removing a node, and giving one up.
 
 The leading node answers; any other passes the question on. Where nobody leads, a node tells what it knows itself.
 """
@@ -96,7 +96,7 @@ class Operations:
         return json.dumps(without_row_keys(status) if standing is Standing.UNKNOWN else status).encode()
 
     async def locks(self) -> dict[str, Any]:
-        """Who holds and awaits which lock. Raises DatabaseError."""
+        """Report the holder and the waiters of each lock. Raises DatabaseError."""
         answer = await self._calls.to_serving(LOCKS, b"")
         return cast("dict[str, Any]", json.loads(answer))
 
@@ -125,14 +125,17 @@ class Operations:
         return await self._calls.to_serving(SCATTER, (database, schema, table))
 
     def leader_of(self, shard: ShardId) -> NodeId | None:
-        """Who leads a shard, as the node knows that serves. Raises QueryError 42704, ConsensusError."""
+        """The leader of a shard, as the leading node knows it. Raises QueryError 42704, ConsensusError."""
         here = self._host.find(shard)
         if here is not None and here.leader_term:
             return self._host.node
         return self._require().sight_of(shard).leader
 
     def known(self) -> Known:
-        """What this node can say of the shards: where another one serves, only whether they have leaders and voters."""
+        """This node's knowledge of the shards.
+
+        Unless it is the leading node, it knows only whether they have leaders and voters.
+        """
         serving = self._peering.leading_node()
         if self._controller() is not None or serving is None:
             return counts(self._own_status(serving))

@@ -69,7 +69,7 @@ class Peering:
         """Where this node stands, as it is configured."""
         self._serves = serves
         self.closed = closed
-        """What the leading node closed."""
+        """The timestamps that the leading node has closed."""
         self.on_book: Callable[[], None] = lambda: None
         """Told when a leading node has sent a newer book. A node without a vote learns so who leads."""
         self._asked_at = 0.0
@@ -120,7 +120,7 @@ class Peering:
             await self._blocking.run(lambda: directory.write_identity(identity))
 
     def leading_node(self) -> NodeId | None:
-        """Who serves, as far as this node knows: the meta shard's leader, or whoever asked last."""
+        """The leading node, as far as this node knows: the meta shard's leader, or the node that asked last."""
         if self._serves():
             return self._host.node
         meta = self._host.find_meta()

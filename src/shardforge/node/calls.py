@@ -27,7 +27,7 @@ NOTHING = type(None)
 
 
 class Method(NamedTuple, Generic[A, R]):
-    """What can be asked of a node. Bytes travel as they are, everything else as MessagePack."""
+    """A call that a node answers. Bytes travel as they are, everything else as MessagePack."""
 
     name: str
     takes: type[A]
@@ -64,14 +64,14 @@ class Calls:
         self._network.serve(method.name, answer)
 
     async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
-        """What a node answers. Raises DatabaseError."""
+        """Call a node and return its answer. Raises DatabaseError."""
         if node == self._node:
             return cast("R", await self._handlers[method.name](argument))
         answer = await self._network.call(node, method.name, _packed(argument), method.seconds)
         return _unpacked(answer, method.gives)
 
     async def to_serving(self, method: Method[A, R], argument: A) -> R:
-        """What the leading node answers. Raises DatabaseError; ConsensusError 57P03 when there is none."""
+        """Call the leading node. Raises DatabaseError; ConsensusError 57P03 when there is none."""
         serving = self._leading_node()
         if serving is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")

@@ -1,4 +1,4 @@
-"""What became of a COMMIT whose leader was lost before it answered: the next one knows (`shard.decisions`)."""
+"""The outcome of a COMMIT whose leader was lost before it answered: the next leader knows (`shard.decisions`)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Question(msgspec.Struct, frozen=True, array_like=True):
 
     number: int
     term: int
-    """Of the catalog of the leader that was asked to commit."""
+    """The term of the catalog of the leader that was asked to commit."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""What a node does for sessions that it answers by itself while another one serves: reads at closed timestamps.
+"""Follower reads: a node that does not lead answers sessions by itself, at closed timestamps.
 
 While somebody reads, it asks the leading node again and again what is closed (`CLOSED`), and so knows for certain how
 old its answers are; while nobody does, it asks nothing. The instance that such sessions share is made for the first
@@ -38,7 +38,7 @@ log = logging.getLogger("shardforge.node")
 
 
 def closing(store: Store | StandbyStore | None) -> Closed:
-    """What the node with this store closes now: nothing where it does not serve.
+    """The timestamps that the node with this store closes now; none unless it is the leading node.
 
     Without its lease it cannot tell whether another has served since: then nothing is said of how new it is.
     """
@@ -68,7 +68,7 @@ class Following:
     ) -> None:
         """`store` is the serving term's, here; `end_sessions` ends those of an instance."""
         self.instance: Instance | None = None
-        """What sessions run on, once there were some."""
+        """The instance that sessions run on; None before the first session."""
         self._config = config
         self._host = host
         self._calls = calls
@@ -144,7 +144,7 @@ class Following:
             await follower.end()
 
     def figures(self) -> dict[str, int | float]:
-        """Figures for monitoring; none before there was a session."""
+        """Metrics for monitoring; none before there was a session."""
         instance, follower = self.instance, self._follower
         if instance is None or follower is None:
             return {}
@@ -156,7 +156,7 @@ class Following:
     # ---- who is answered here --------------------------------------------------------------------
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
-        """What was set a while ago for a role's sessions in a database; nothing where no timestamp is closed yet."""
+        """The settings of a role's sessions in a database, as of a while ago; empty until a timestamp is closed."""
         follower = self._followed()
         return defaults_of(follower, user, database) if follower is not None and follower.ready(None) else {}
 

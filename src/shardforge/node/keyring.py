@@ -74,7 +74,7 @@ class Keyring:
                 self.key = given
 
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
-        """On the leading node: return when every member requires the cluster's key."""
+        """Return when every member requires the cluster's key. Only the leading node calls this."""
         key = await self._stored(coordinator, clock, required=False)
         if not key.required:
             await self._give_to_all(key, members, clock)

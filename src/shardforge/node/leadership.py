@@ -135,7 +135,7 @@ class Leading:
         return PULL_SECONDS
 
     async def _bridge(self) -> float | None:
-        """Nobody leads: after a while read the past. How long to wait before the next look."""
+        """While nobody leads, begin stale reads after a while. Return how long to wait before the next look."""
         now = self._now()
         if self._leaderless_since is None:
             self._leaderless_since = now
@@ -203,7 +203,7 @@ class Leading:
 
     @staticmethod
     async def _give_up(beginning: asyncio.Future[ServingTerm]) -> None:
-        """A serving term is not to be: end it all the same where it had begun by now."""
+        """Abandon a leader term, and end it if it has begun by now."""
         beginning.cancel()
         await asyncio.gather(beginning, return_exceptions=True)
         if not beginning.cancelled() and beginning.exception() is None:

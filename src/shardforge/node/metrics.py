@@ -1,4 +1,4 @@
-"""What a node tells monitoring: groups, peers and the cluster on every node, and the store where it serves.
+"""A node's metrics: every node reports groups, peers and the cluster, and the leading node also the store.
 
 Invariant: names in `_total` only grow while the node runs. Read on the event loop; other threads ask it (`asked_of`).
 """
@@ -28,7 +28,7 @@ log = logging.getLogger("shardforge.node")
 
 
 class Traffic(Protocol):
-    """What the connections to other nodes count."""
+    """The counters of the connections to other nodes."""
 
     frames_received: int
 
@@ -92,7 +92,7 @@ class Elections:
 
 
 class NodeFigures:
-    """One node's figures."""
+    """Collects one node's metrics."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class NodeFigures:
         self._elections = Elections(host)
 
     def read(self) -> Figures:
-        """All of them, by name."""
+        """All metrics, by name."""
         return {
             **self._groups(),
             **self._engines(),
@@ -177,7 +177,9 @@ class NodeFigures:
         }
 
     def _cluster(self) -> Figures:
-        """As `cluster status` says on this node: of all nodes where it serves, else of what it knows itself."""
+        """The metrics that `cluster status` shows here: of all nodes on the leading node, else those that this node
+        knows.
+        """
         known = self._operations.known()
         return {
             "read_only": int(self._peering.leading_node() is None),

@@ -63,11 +63,11 @@ class Founding(NamedTuple):
 
     cluster_id: str
     nodes: Mapping[int, str]
-    """Their addresses, by id."""
+    """The nodes' addresses, by id."""
     files_of: FilesOf | None = None
     """Where replicas are kept, with the memory engine; they outlive the node."""
     network: Network | None = None
-    """None: TCP."""
+    """The network between the nodes; None means TCP."""
     make_peers: Callable[..., PeerNetwork] = PeerNetwork
     forked: Shelf | None = None
     """Where replicas that come out of splits are kept, with the memory engine."""
@@ -128,7 +128,7 @@ class Node:
 
     @property
     def instance(self) -> Instance | None:
-        """What sessions run on, while this node serves."""
+        """The instance that sessions run on, while this node leads."""
         return self.sessions.instance
 
     @property
@@ -286,7 +286,7 @@ class Node:
         return self.instance is not None and not self.instance.standby
 
     def _other_leading_node(self) -> NodeId | None:
-        """Who serves a client that came here, if that is another node."""
+        """The leading node, if that is another node than this one."""
         if self.instance is not None or self.peering is None:
             return None
         serving = self.peering.leading_node()
@@ -298,7 +298,7 @@ class Node:
         await self._belonging.end()
 
     def metrics(self) -> Figures:
-        """Figures for monitoring. To be called on the event loop."""
+        """Metrics for monitoring. To be called on the event loop."""
         return {} if self._figures is None else self._figures.read()
 
     def _store_metrics(self) -> Figures:

@@ -1,4 +1,4 @@
-"""What a node does for callers of the public gRPC API, beside running statements."""
+"""A node's answers to the calls of the public gRPC API that run no statement."""
 
 from __future__ import annotations
 

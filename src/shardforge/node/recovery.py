@@ -1,4 +1,4 @@
-"""A cluster that has lost the majority of its nodes for good, made anew from the data directories that are left.
+"""Rebuilds a cluster that has lost the majority of its nodes for good, from the data directories that are left.
 
 The nodes of these directories are stopped. Of each shard the replica that has come furthest counts. All of these end up
 in one directory, whose node goes on alone, and others may join it. It gets another cluster id, so lost nodes that come
@@ -58,10 +58,10 @@ class Survivor:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What is left of a cluster."""
+    """The surviving part of a cluster."""
 
     directory: DataDirectory
-    """Whose node is to go on."""
+    """The data directory of the node that is to go on."""
     survivors: Sequence[Survivor]
     missing: Sequence[ShardDescriptor]
     """Shards of which no replica is left."""

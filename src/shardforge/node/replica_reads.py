@@ -1,8 +1,8 @@
 """Strong reads of this node's own replicas, for clients of which another node holds the transactions.
 
-The leading node is asked for the read index (`txn.read_index`): once for all reads that begin in one turn of the event
-loop. Then the replicas here are waited for, until they have applied what the index names. None joins a question that
-has been sent: the answer could miss a commit that a client has been told of since.
+The leading node is asked for the read index (`txn.read_index`): once for all reads that begin in one iteration of the
+event loop. Then the replicas here are waited for, until they have applied what the index names. None joins a question
+that has been sent: the answer could miss a commit that a client has been told of since.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ReplicaReads:
         self._serving_term = serving_term
         self._store: ReplicaStore | None = None
         self._joining: Waiters = []
-        """Those whose question has yet to be sent."""
+        """The readers whose request has yet to be sent."""
         self.reads = 0
         """Queries that were answered here."""
         network.serve(READ_INDEX, self._on_asked)
@@ -111,7 +111,7 @@ class ReplicaReads:
         self._joining.append(told)
 
     def begin(self, index: ReadIndex, own: WriteBuffer | None) -> Transaction:
-        """For one query over that state, and over what its transaction has written itself."""
+        """Begin a transaction for one query over that state, and over its transaction's own writes."""
         assert self._store is not None, "`newest` has given the index"
         self.reads += 1
         return self._store.begin(index.timestamp, own)

@@ -1,4 +1,4 @@
-"""What a node says of itself when the leading node asks, and the other messages of the cluster's controller.
+"""The report that a node gives the leading node, and the other messages of the cluster's controller.
 
 Every message is a msgspec array with room to grow at its end; what cannot be read is refused, never guessed.
 """
@@ -61,15 +61,15 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddressBook(msgspec.Struct, frozen=True, array_like=True):
-    """Who is in the cluster and where, as the leading node has it; it grows in version, within a meta shard's term."""
+    """The members and their addresses, as the leading node has them. The version grows within a meta shard's term."""
 
     version: int
     serving: NodeId
     nodes: list[tuple[NodeId, str]]
     observers: list[NodeId] = []
-    """Those that never vote."""
+    """The nodes that never vote."""
     term: int = 0
-    """In which the leading node leads the meta shard: a book of an older one says what was."""
+    """The term in which the leading node leads the meta shard. A book of an older term is out of date."""
 
     @property
     def age(self) -> tuple[int, int]:
@@ -105,7 +105,7 @@ def unpack(data: bytes, kind: type[T]) -> T:
 
 
 def report_of(host: Host, address: str, version: str, *, serving: bool, locality: str = "") -> NodeReport:
-    """What a node has to say now."""
+    """A node's present report."""
     shards = [
         ShardReport(
             replica.id,

@@ -1,9 +1,10 @@
-"""What runs while this node leads every shard: the store, the catalog and the instance that sessions belong to.
+"""The parts that run while this node is the leading node: the store, the catalog and the instance that sessions belong
+to.
 
-While nobody leads, a node that holds all shards may run a lesser one, which reads the past only (`txn.standby`).
+While nobody leads, a node that holds all shards may run a lesser one, which serves stale reads only (`txn.standby`).
 
-All of it is made anew when leadership is won and dropped when it is lost, so nothing of an older leadership (locks,
-caches, reserved numbers, plans) can outlive it: what is durable is in the shards' logs, and nothing else counts.
+All of it is built when leadership is won and dropped when it is lost, so nothing of an older leadership (locks, caches,
+reserved numbers, plans) can outlive it: what is durable is in the shards' logs, and nothing else counts.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from shardforge.txn.store import NeighboursOf, Store, store_of
 def _columnar(
     catalog: CatalogStore, config: Config, clock: Clock, blocking: Blocking, telemetry: Telemetry, spill: SpillSpace
 ) -> ColumnarQueries:
-    """Who answers large queries. Nothing is loaded or copied before there is one."""
+    """The service that answers large queries. Nothing is loaded or copied before there is one."""
     directory = None if spill.directory is None else spill.directory / "columns"
     copy = ColumnarCopy(catalog, blocking, clock, config.columns, directory, spill)
     return ColumnarQueries(copy, telemetry)
@@ -57,7 +58,7 @@ class ServingTerm:
 
     @property
     def standby(self) -> bool:
-        """Whether nobody leads, and only the past is read."""
+        """Whether nobody leads, and only stale reads are served."""
         return bool(self.instance.standby)
 
     @property

@@ -1,4 +1,4 @@
-"""What the leading node asks of a shard's leader: to change members, to hand over, and to split; and the answers."""
+"""The leading node's requests to a shard's leader (change members, hand over, split), and the answers."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
 
 SURVEY_PAIRS = 3_000
-"""What is looked at on a thread at a time."""
+"""The number of pairs that are examined on a thread at a time."""
 BEHIND_MAX = 1_000
-"""By how many entries a follower may lag when a shard is split: it makes the child by itself only from the log."""
+"""A follower may lag by this many entries when a shard is split: it makes the child by itself only from the log."""
 DEAD_SHARE = 0.4
 """A shard is compacted when a survey finds that so much of its files holds nothing that counts."""
 

@@ -17,11 +17,11 @@ from shardforge.storage.space import Disk, Pressure, Space
 
 LOOK_SECONDS = 1.0
 HURRY_SECONDS = 0.2
-"""The same while there is little room."""
+"""The interval between checks while there is little room."""
 CLEAN_SECONDS = 2.0
 """How often is cleaned up while there is little room."""
 STAY_SECONDS = 1.0
-"""How long the disk counts as full, or nearly so, once it was: flushes and compactions make its figures jump."""
+"""How long the disk counts as full, or nearly so, once it was: flushes and compactions make its free space jump."""
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")

@@ -1,7 +1,7 @@
-"""What this node does while it serves: its serving terms, and the cluster's controller that goes with each.
+"""Runs this node's leader terms, and the cluster's controller that goes with each.
 
-`leading` says when; here a serving term is made, opened to sessions, and ended.
-Invariant: nothing of a serving term outlives it: its sessions end with it, and so does its controller.
+`leadership` says when; here a serving term is made, opened to sessions, and ended. Invariant: nothing of a serving term
+outlives it: its sessions end with it, and so does its controller.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ ROLL_CALL: Final = Method("session.roll_call", int, NOTHING, seconds=SERVING_SEC
 
 
 class Sessions(Protocol):
-    """What clients talk to."""
+    """The sessions of this node's clients."""
 
     remote: Instance | None
-    """What sessions run on here whose leader is another node."""
+    """The instance for sessions here whose transactions another node holds."""
 
     def serve(self, instance: Instance) -> None:
         """Let sessions of a serving term begin."""
@@ -74,7 +74,7 @@ class Sessions(Protocol):
         ...
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
-        """End those of another instance: readers of the past."""
+        """End the sessions of another instance, which serve stale reads."""
         ...
 
     async def claims_made(self, term: int) -> None:
@@ -83,7 +83,7 @@ class Sessions(Protocol):
 
 
 class Serving:
-    """One node's serving terms."""
+    """Runs one node's leader terms."""
 
     def __init__(
         self,
@@ -171,7 +171,7 @@ class Serving:
         )
 
     def _nodes(self) -> list[NodeId]:
-        """All that this one knows of, itself included."""
+        """All nodes that this one knows of, itself included."""
         members = self._host.meta.members
         known = (self._host.node, *members.voters, *members.learners, *dict(self._peering.book.nodes))
         return sorted({NodeId(node) for node in known})
@@ -290,7 +290,7 @@ class Serving:
             await self.leading.give_way(successor, HAND_OVER_SECONDS)
 
     def _successor(self) -> NodeId | None:
-        """Who can lead when this node stops: the voter with most of the log; None when nobody else can."""
+        """The node that can lead when this node stops: the voter with most of the log; None when nobody else can."""
         host = self._host
         if not host.meta_leads or host.alone:
             return None

@@ -22,7 +22,7 @@ class ConfChangeError(Exception):
 
 
 class ChangeKind(enum.IntEnum):
-    """What happens to one node."""
+    """The change to one node's membership."""
 
     ADD_VOTER = 0
     REMOVE = 1
@@ -81,7 +81,7 @@ def decode_conf_change(data: bytes) -> ConfChange:
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """Who belongs to the group. `outgoing` is empty unless the configuration is joint."""
+    """The members of the group. `outgoing` is empty unless the configuration is joint."""
 
     incoming: frozenset[int] = frozenset()
     outgoing: frozenset[int] = frozenset()
@@ -105,7 +105,7 @@ class Configuration(msgspec.Struct, frozen=True):
         return self.incoming | self.outgoing | self.learners
 
     def conf_state(self) -> ConfState:
-        """The same, as it is kept and sent."""
+        """The configuration in the form in which it is stored and sent."""
         return ConfState(
             tuple(sorted(self.incoming)),
             tuple(sorted(self.outgoing)),

@@ -126,4 +126,4 @@ _CANDIDATE: dict[MessageKind, _Handler] = {
     MessageKind.PRE_VOTE_RESPONSE: election.on_vote_response,
 }
 _HANDLERS: list[dict[MessageKind, _Handler]] = [_FOLLOWER, _CANDIDATE, _LEADER, _CANDIDATE]
-"""By role."""
+"""The handlers of messages, by role."""

@@ -1,4 +1,4 @@
-"""Who leads: campaigns, votes, and the pre-vote that keeps a returning node from disturbing.
+"""Leader election: campaigns, votes, and the pre-vote that keeps a returning node from disturbing.
 
 A candidate's own vote is counted, like everyone's, only once it is durable. A transfer skips the pre-vote and
 overrides promises made to the leader, which has given up its lease before.

@@ -114,7 +114,7 @@ def on_transfer_leader(raft: Raft, message: Message) -> None:
 
 
 def report_unreachable(raft: Raft, node: int) -> None:
-    """Messages to a member were lost: find out anew where it stands."""
+    """Messages to a member were lost: find out again where it stands."""
     progress = raft.tracker.progress.get(node)
     if raft.role is Role.LEADER and progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()

@@ -1,4 +1,4 @@
-"""What consensus groups say to each other, to their storage, and to themselves.
+"""The messages that Raft groups send to each other, to their storage, and to themselves.
 
 Plain values: nothing here decides. Every message is immutable, and msgspec encodes it as an array.
 Source: etcd-io/raft raftpb, with names spelt out.
@@ -21,14 +21,14 @@ APPLY_THREAD: Final = 2**63 - 2
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry's data means to the core."""
+    """The meaning of an entry's data to the core."""
 
     NORMAL = 0
     CONF_CHANGE = 1
 
 
 class MessageKind(enum.IntEnum):
-    """Who says what. Storage messages never leave the process."""
+    """The kind of a message. Storage messages never leave the process."""
 
     APPEND = 1
     APPEND_RESPONSE = 2
@@ -60,7 +60,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a voter must not forget. `commit` may lag behind what is known to be committed."""
+    """The state that a voter must not forget. `commit` may lag behind what is known to be committed."""
 
     term: int = 0
     vote: int = NO_NODE
@@ -111,7 +111,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
-"""Only the leader of a term sends these in it."""
+"""The messages that only the leader of a term sends in it."""
 PEER_RESPONSES: Final = frozenset(
     {
         MessageKind.APPEND_RESPONSE,

@@ -1,4 +1,4 @@
-"""What the leader knows of each member's log, and who may be sent more.
+"""The leader's knowledge of each member's log, and of whether the member may be sent more.
 
     PROBE      one append at a time, to find where the logs agree
     REPLICATE  appends are pipelined, as far as the in-flight limits allow

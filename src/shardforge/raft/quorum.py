@@ -1,4 +1,4 @@
-"""What a majority, or two majorities at once, have decided.
+"""Quorums: the decisions of a majority, or of two majorities at once.
 
 Pure arithmetic over sets of voters. An empty set of voters agrees to everything, so that a plain
 configuration is a joint one whose outgoing half is empty. Source: thesis sections 3.6 and 4.3.
@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 EVERYTHING: Final = 2**64 - 1
-"""What nobody's consent allows: the index committed by an empty majority."""
+"""The index that an empty majority has committed: it needs nobody's consent."""
 
 
 class VoteResult(enum.Enum):

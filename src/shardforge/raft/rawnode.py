@@ -92,7 +92,7 @@ class RawNode:
 
     @property
     def lease_until_us(self) -> int:
-        """Until when, by the clock given to `at`, this leader may serve reads alone; 0: not at all."""
+        """The time, by the clock given to `at`, until which this leader may serve reads alone; 0: not at all."""
         return self.raft.lease_until_us
 
     # What happens to it.
@@ -238,7 +238,7 @@ class RawNode:
             ready.read_states, raft.read_states = raft.read_states, []
         if log.has_snapshot:
             ready.snapshot = log.next_snapshot()
-        # What is handed out is the host's from here on: the lists begin anew even when they are empty.
+        # What is handed out is the host's from here on: the lists are replaced even when they are empty.
         raft.messages = []
         if self._sync:
             self._add_own_responses(ready)
@@ -298,7 +298,7 @@ class RawNode:
             self._advance.append(self._applied_response(ready.committed_entries))
 
     def _stored_response(self, ready: Ready) -> Message | None:
-        """What tells the core that its tail is durable: the whole of it, as it is in the present term.
+        """The message that tells the core that its tail is durable: the whole of it, as it is in the present term.
 
         Not just this ready's entries: an answer is ignored when the term has changed since, because a later
         write may be replacing what it reports, and then the next write must report for both.
@@ -342,7 +342,7 @@ class RawNode:
             core.step(self.raft, response)
 
     def advance(self, _ready: Ready) -> None:
-        """With synchronous writes: the ready is done."""
+        """Note that the ready is done. Hosts that write synchronously call this."""
         steps, self._advance = self._advance, []
         for message in steps:
             core.step(self.raft, message)

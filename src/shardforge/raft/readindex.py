@@ -37,7 +37,7 @@ class ReadIndexQueue:
         self._pending.setdefault(request.context, _Pending(request, index, {own_id: True}))
 
     def confirm(self, sender: int, context: bytes) -> dict[int, bool]:
-        """Who confirmed this read so far, `sender` included."""
+        """The nodes that have confirmed this read so far, `sender` included."""
         pending = self._pending.get(context)
         if pending is None:
             return {}

@@ -1,4 +1,4 @@
-"""What a node asks of its host: see `rawnode`. PURE."""
+"""The work that a node asks of its host: see `rawnode`. PURE."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.raft.state import Role
 
 
 class SoftState(msgspec.Struct, frozen=True):
-    """Who leads as far as this node knows, and what it does itself. Need not be kept."""
+    """The leader as far as this node knows, and the node's own role. It need not be stored."""
 
     lead: int
     role: Role
@@ -22,7 +22,7 @@ class Ready(msgspec.Struct):
     """Work for the host. None and empty fields: nothing of the kind."""
 
     messages: Sequence[Message]
-    """To other nodes. They may leave at once, or after the writes when those are synchronous."""
+    """The messages to other nodes. They may leave at once, or after the writes when those are synchronous."""
     entries: Sequence[Entry]
     committed_entries: Sequence[Entry]
     hard_state: HardState | None = None

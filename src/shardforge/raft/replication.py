@@ -106,7 +106,10 @@ def advance_commit(raft: Raft) -> bool:
 
 
 def _tells_at_once(raft: Raft) -> bool:
-    """Who leaves the group by a membership change hears nothing more once that is applied here."""
+    """Whether the leader tells followers at once.
+
+    A member that a change removes hears nothing more once that is applied here.
+    """
     return not raft.config.told_every_us or raft.pending_conf_index > raft.log.applied
 
 

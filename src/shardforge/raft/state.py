@@ -24,7 +24,7 @@ _APPEND_RESPONSE = MessageKind.APPEND_RESPONSE
 
 
 class Role(enum.IntEnum):
-    """What a voter does at present."""
+    """A voter's present role."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -34,7 +34,7 @@ class Role(enum.IntEnum):
 
 HURRIES: Final = 10
 HURRY_TICKS: Final = 4
-"""They are drawn by lot, so that few stand at once."""
+"""The pause before a hurried campaign is drawn by lot from this many ticks, so that few nodes stand at once."""
 
 
 class Raft:
@@ -98,11 +98,11 @@ class Raft:
         self.hurries = 0
         """How often it stands soon, because the connection to the leader's node has broken."""
         self.stands_in = 0
-        """So many ticks later, counted from the end of its promise."""
+        """The node campaigns this many ticks after the end of its promise."""
         self.heartbeat_elapsed = 0
         self.randomized_election_ticks = 0
         self.pending_conf_index = 0
-        """At or above the newest membership change in the log; none is proposed until it is applied."""
+        """An index at or above the newest membership change in the log; none is proposed until it is applied."""
         self.uncommitted_bytes = 0
         self.lease_given_up = False
         """A transfer began in this term: the target may be elected before any promise ends."""
@@ -118,7 +118,7 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """What must be durable before anything that rests on it leaves."""
+        """The state that must be durable before any message that rests on it leaves."""
         return HardState(self.term, self.vote, self.log.committed)
 
     @property
@@ -141,7 +141,7 @@ class Raft:
     # Changes of role.
 
     def reset(self, term: int) -> None:
-        """Begin anew, in this term or a later one."""
+        """Reset the voter's state, in this term or a later one."""
         if term != self.term:
             assert term > self.term, "the term fell"
             self.term = term
@@ -203,7 +203,7 @@ class Raft:
 
     @property
     def lease_until_us(self) -> int:
-        """Until when this leader may read alone; 0 when it may not."""
+        """The time until which this leader may read alone; 0 when it may not."""
         if self.role is not Role.LEADER or not self.config.election_timeout_us:
             return 0
         if self.lease_given_up or not self.committed_in_term:

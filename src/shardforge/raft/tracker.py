@@ -9,7 +9,7 @@ from shardforge.raft.quorum import VoteResult
 
 
 class Tracker:
-    """Who is in the group and how far each one is.
+    """The members of the group, and the progress of each.
 
     Invariant: `progress` has an entry for each member of `configuration` and for no one else, in id order.
     """

@@ -35,7 +35,7 @@ ARRIVE_SECONDS = 20.0
 AHEAD = (4, 32, 256, 2048)
 """How far ahead the entry is, in each attempt."""
 STRETCH_BYTES = 1 << 20
-"""What is digested at a time on a thread."""
+"""The bytes that are digested at a time on a thread."""
 _START, _END = b"", b"\xff"
 
 log = logging.getLogger("shardforge.cluster")
@@ -49,7 +49,9 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True):
-    """What a replica holds: a BLAKE2b of all keys and values with their lengths, and how many and how long they are."""
+    """A summary of a replica's data: a BLAKE2b of all keys and values with their lengths, and how many and how long
+    they are.
+    """
 
     digest: str
     pairs: int

@@ -101,10 +101,10 @@ class ClusterController:
         self.history = History(settings.rest_seconds)
         self.moves = ShardMoves(self, store, clock, leaders)
         self.splitting: Splitting | None = None
-        """Who splits shards in this serving term."""
+        """The splitter of shards in this leader term."""
         self._mending = Mending(self, leaders)
         self.merging: Merging | None = None
-        """Who merges them."""
+        """The merger of shards in this leader term."""
         self.members: list[Member] = []
         self.reports: dict[NodeId, NodeReport] = {}
         self._host = host
@@ -122,10 +122,10 @@ class ClusterController:
         self.health = Health()
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
-        """Those that did not answer the last time."""
+        """The nodes that did not answer the last time."""
         self._repairs_told: dict[NodeId, list[str]] = {}
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
-        """What happened to the cluster of late, oldest first."""
+        """The cluster's recent events, oldest first."""
         self._term = host.meta.leader_term
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
@@ -263,7 +263,7 @@ class ClusterController:
         return self.liveness.heard_at
 
     def sight(self) -> Sight:
-        """Which members answer now."""
+        """The members that answer now."""
         return self.liveness.sight((member.id for member in present(self.members)), self.now())
 
     def view(self) -> View:
@@ -449,7 +449,7 @@ class ClusterController:
             self.event(change)
         for node, report in told.items():
             before, self._repairs_told[node] = self._repairs_told.get(node, []), report.repaired
-            known = len(before) if report.repaired[: len(before)] == before else 0  # it has started anew
+            known = len(before) if report.repaired[: len(before)] == before else 0  # it has restarted
             for what in report.repaired[known:]:
                 self.event(f"node {node}: {what}")
 
@@ -517,7 +517,7 @@ class ClusterController:
         return Drop(shard.descriptor.id, index)
 
     def _forget(self, shards: Collection[ShardId], node: NodeId) -> None:
-        """What a node said of replicas that it was to remove is no longer so; what it said of others is."""
+        """Drop a node's reports of the replicas that it was told to remove, and keep its other reports."""
         report = self.reports.get(node)
         if report is not None:
             rest = [one for one in report.shards if one.shard not in shards]

@@ -25,7 +25,7 @@ Neighbours = tuple[ShardId, int, ShardId, int]
 
 
 class Merging:
-    """One serving term's merges."""
+    """Merges small neighbouring shards during one leader term."""
 
     def __init__(
         self,

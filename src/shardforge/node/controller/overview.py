@@ -26,7 +26,7 @@ class ShardSight(NamedTuple):
     applied: int
     last: int
     match: Mapping[NodeId, int]
-    """What each other member has acknowledged; nothing while the leader is silent."""
+    """The index that each other member has acknowledged; empty while the leader is silent."""
     changing: bool
     """Whether no membership change can be proposed now."""
     size_bytes: int
@@ -42,7 +42,7 @@ class ShardSight(NamedTuple):
 
     @property
     def state(self) -> ShardState:
-        """What placement asks of it."""
+        """The shard's state, as placement needs it."""
         return ShardState(self.descriptor.id, self.members, self.leader, self.size_bytes, self.load)
 
 
@@ -79,7 +79,7 @@ def _led_here(replica: Replica) -> ShardSight:
 
 
 def _reported(participant: Participant, said: list[tuple[NodeId, ShardReport]]) -> ShardSight:
-    """Whoever leads, in the newest term, knows best; else whoever has applied most."""
+    """Use the report of the newest term's leader, or else that of the replica that has applied most."""
     node, best = max(said, key=lambda one: (one[1].lead == one[0], one[1].term, one[1].applied))
     leads = best.lead == node
     return ShardSight(

@@ -1,4 +1,4 @@
-"""Damaged replicas are made anew: their groups do without them, their nodes put the files aside, and get a copy.
+"""Replaces damaged replicas: their groups do without them, their nodes put the files aside, and get a copy.
 
     the node says that a replica is damaged  ->  another one leads  ->  the group removes it
     ->  the node puts its files aside  ->  the plan sees a replica missing, and adds one as for any other reason
@@ -21,13 +21,13 @@ from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
 
 Damaged: TypeAlias = Mapping[NodeId, Mapping[ShardId, str]]
-"""What each node says of its damaged replicas."""
+"""Each node's report of its damaged replicas."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class Supervisor(Protocol):
-    """What is needed of who governs."""
+    """The part of the controller that the replacement of replicas needs."""
 
     def event(self, text: str) -> None:
         """Note what happened to the cluster."""
@@ -39,7 +39,7 @@ class Supervisor(Protocol):
 
 
 class Mending:
-    """One serving term's care for damaged replicas."""
+    """Replaces damaged replicas during one leader term."""
 
     def __init__(self, supervisor: Supervisor, leaders: ShardLeaders) -> None:
         self._supervisor = supervisor

@@ -1,4 +1,4 @@
-"""Replicas and leaderships on their way: what people ask for, and the leading node's own part in what is handed over.
+"""Moves of replicas and leaderships: those that operators ask for, and the leading node's own part in a handover.
 
 Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`). When a
 shard comes to be led here, or ceases to be, commits stand still for a moment (`txn.shards.leader_change`). A transfer
@@ -30,7 +30,7 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class ShardMoves:
-    """One serving term's."""
+    """The moves of one leader term."""
 
     def __init__(self, controller: ClusterController, store: Store, clock: Clock, leaders: ShardLeaders) -> None:
         self._controller = controller
@@ -106,7 +106,7 @@ class ShardMoves:
             self._controller.event(f"shard {transfer.shard}: node {transfer.target} is to lead")
 
     def keep_up(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """What is known of remote shards, for those who ask for their members, sizes and leaders."""
+        """Update the members, sizes and leaders that are known of remote shards."""
         for participant in self._store.participants:
             remote, sight = participant.remote, sights.get(participant.replica.id)
             if remote is None or sight is None:

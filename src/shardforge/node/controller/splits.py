@@ -3,8 +3,8 @@ asked more than `sharding.max_shard_load` for a while, so that its halves can be
 
 Runs for one serving term, and may end at any step: an id that was given and not used is never given again, and a shard
 that is in the log as split will be. The child is written down with its parent's name before the cut
-(`txn.shards.shardmap`). What the watch knows it learns anew: sizes from the leaders, the place to cut from the keys or
-from what is asked. A shard that is led here is not split for its load: both halves would be led here, and commits in
+(`txn.shards.shardmap`). Each term learns its facts again: sizes from the leaders, the place to cut from the keys or
+from the requests. A shard that is led here is not split for its load: both halves would be led here, and commits in
 both would cost more.
 """
 
@@ -42,14 +42,14 @@ BY_HAND_SECONDS = 600.0
 SPLIT_SECONDS = BY_HAND_SECONDS + splitting.LOADS_SECONDS_MAX + 60
 """How long it takes at most."""
 BUSY_LOOKS = 3
-"""So many rounds in a row a shard is asked too much before it is split."""
+"""A shard is split after it has been overloaded for this many rounds in a row."""
 NEXT_ID = meta_key("shard", "next")
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class Splitting:
-    """One serving term's splits."""
+    """Splits large and busy shards during one leader term."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Splitting:
         self._size_max = size_max
         self._load_max = load_max
         self._busy: dict[ShardId, int] = {}
-        """For how many rounds shards have been asked too much."""
+        """The number of rounds for which each shard has been overloaded."""
         self._event = event
         self._rest = rest
         self._rests: dict[ShardId, float] = {}

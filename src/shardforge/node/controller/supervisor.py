@@ -39,7 +39,7 @@ class Founders(NamedTuple):
 
 
 class Supervisor:
-    """One serving term's."""
+    """Runs the controller during one leader term."""
 
     def __init__(
         self,

@@ -74,7 +74,7 @@ class Belonging:
             await self._clock.sleep(LOOK_SECONDS)
 
     async def _announce(self) -> list[str]:
-        """What the others say of this node; those that can say something."""
+        """Announce this node, and return the answers of the nodes that know something about it."""
         if self._peering.leading_node() == self._node:
             return [ACTIVE]
         others = [node for node, _ in self._peering.book.nodes if node != self._node]

@@ -1,4 +1,4 @@
-"""Which node this is: the identity in its data directory, one that a new cluster gives it, or one that it asks for.
+"""A node's identity: the one in its data directory, one that a new cluster gives it, or one that it asks for.
 
 Invariant: a node has the identity of its data directory, whatever the configuration or the seeds say, and the directory
 stays locked for as long as the node runs.
@@ -37,7 +37,7 @@ class LocalIdentity:
         self.id = NodeId(config.cluster.node_id or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
-        """Who the others are, as the node learned when it joined just now."""
+        """The other nodes, as this node learned of them when it joined just now."""
         self.key = ClusterKey()
         """The cluster key that the node starts with."""
         self._config = config

@@ -25,7 +25,7 @@ PAUSE_SECONDS = 0.5
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Who wants to join. `node` 0: any id."""
+    """A node's request to join. `node` 0: any id."""
 
     token: str
     address: str
@@ -36,7 +36,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     machine: NodeId | None = None
     """The first process of the newcomer's machine, if it is a further one."""
     process: int = 1
-    """Its number there."""
+    """The number of the process on its machine."""
     takes_key: bool = False
     """Whether its version knows cluster keys."""
     proven: bool = False
@@ -44,7 +44,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """What a new member has to know."""
+    """The answer to a request to join, with all that a new member has to know."""
 
     node: NodeId
     cluster_id: str
