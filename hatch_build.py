@@ -49,7 +49,7 @@ COMPILED: Final = {
     "sql.execute.fastpath": "fewrows onerow point",
     "sql.functions": "context draws",
     "sql.remote": "catalog numbers scope service session transaction",
-    "sql.session": "instance names outcome session",
+    "sql.session": "instance names outcome process session state",
     "sql.session.commands": "dispatch",
     "sql.session.plan_cache": "prepared",
     "sql.session.settings": "values",

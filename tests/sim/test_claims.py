@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.server.pgwire import succession
-from shardforge.server.pgwire.succession import Estate
+from shardforge.server.pgwire.greeting import Estate
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.remote.replicas import Outcomes, Replicas
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Process
 from shardforge.sql.session.restorable import belongings_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.parameters import normalized, usable
@@ -314,6 +315,9 @@ class Sessions:
                 return
             await asyncio.wait([*leaving, *self.claimants], timeout=deadline - loop.time())
 
+    def _client_of(self, session: Process) -> Client | None:
+        return self.clients.get(session) if isinstance(session, Session) else None
+
     def _clients_of(self, instance: Instance) -> list[Client]:
         return [client for session, client in self.clients.items() if session.instance is instance]
 
@@ -340,13 +344,13 @@ class Sessions:
         for instance in (self.remote, *self.instances):
             session = None if instance is None else instance.sessions.get(process_id)
             if session is not None and session.secret and hmac.compare_digest(session.secret, secret):
-                client = self.clients.get(session)
+                client = self._client_of(session)
                 if client is not None:
                     client.interrupt(_cancelled(), everywhere=False)
 
-    def interrupt_session(self, session: Session, terminate: bool) -> bool:  # a callback
+    def interrupt_session(self, session: Process, terminate: bool) -> bool:  # a callback
         """Cancel what a session runs, or end it; False when it has no client that could be told."""
-        client = self.clients.get(session)
+        client = self._client_of(session)
         if client is None:
             return False
         if terminate:

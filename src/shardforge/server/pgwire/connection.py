@@ -22,8 +22,9 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.conversation import TERMINATE, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.forwarding import Forwarded, Forwarding
+from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.remote import RemoteConversation
-from shardforge.server.pgwire.startup import Closed, Greeting, greet
+from shardforge.server.pgwire.startup import greet
 from shardforge.server.pgwire.succession import may_go_on, successor
 from shardforge.server.sessions import Sessions, TermEndedError
 from shardforge.server.tls import ServerTls
@@ -31,6 +32,8 @@ from shardforge.sql.remote.transaction import LeaderLostError, lost_transaction
 
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
 STARTUP_SECONDS_MAX = 60
+LAST_WORD_SECONDS = 10.0
+"""How long a client has to read why its connection ends, when it has not read what came before."""
 
 log = logging.getLogger("shardforge.pgwire")
 
@@ -378,7 +381,7 @@ class Connection(asyncio.Protocol):
             if kind == TERMINATE:
                 return None
             self.put_back(kind, body)
-        return await successor(self, greeting, estate)
+        return await successor(self.sessions, self.forwarding, greeting, estate)
 
     @property
     def goes_on(self) -> bool:
@@ -464,6 +467,12 @@ class Connection(asyncio.Protocol):
             self.cancel_reason = lost_transaction()
         self._flow.cancel()
 
+    def drop_listener(self, error: QueryError) -> None:
+        """End the session of a client that does not read its notifications, but not amid the commit that sent them."""
+        self.loop.call_soon(self.terminate, error)
+        if self.transport is not None:
+            self.loop.call_later(LAST_WORD_SECONDS, self.transport.abort)
+
     def shut_down(self, reason: QueryError | TransactionError | None = None) -> None:
         """End the session when the client has nothing under way; at once when that is so."""
         self.parting = reason or self.parting
@@ -498,6 +507,11 @@ class Connection(asyncio.Protocol):
         if not isinstance(peer, tuple):
             raise Closed
         return peer[0], peer[1]
+
+    @property
+    def own_transport(self) -> asyncio.Transport | None:
+        """The transport, if the client is connected to this node: a gateway watches its clients' sockets itself."""
+        return self.transport if self.origin is None else None
 
     @property
     def tls_binding(self) -> bytes:

@@ -22,12 +22,12 @@ from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, Ou
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
+from shardforge.server.pgwire.greeting import Closed, Estate
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
-from shardforge.server.pgwire.startup import Closed
 from shardforge.server.pgwire.statement_timer import StatementTimer
-from shardforge.server.pgwire.succession import Estate, has_begun, own_estate
+from shardforge.server.pgwire.succession import has_begun, own_estate
 from shardforge.server.sessions import TermEndedError
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
@@ -41,7 +41,7 @@ from shardforge.txn.lease import LeaseLostError
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
-    from shardforge.server.pgwire.startup import Greeting
+    from shardforge.server.pgwire.greeting import Greeting
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ class Conversation:
             connection.sessions.steps.add(node, self._service.number, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
-        self._delivery = Delivery(connection, self.session, self.output)
+        self._delivery = Delivery(self.session, self.output, self._log, connection.drop_listener)
         self._skipping = False
         self.running = False
         self.pauses = False
@@ -166,7 +166,7 @@ class Conversation:
         """Tell the client that it is in, and what it has to know."""
         session, output = self.session, self.output
         output.add(backend.AUTHENTICATION_OK)
-        report_all(self._connection, output, session.settings)
+        report_all(output, session.settings, self._connection.own_transport)
         output.add(backend.backend_key_data(session.process_id, session.secret))
         self._tell_news()
         output.ready("I")
@@ -253,7 +253,7 @@ class Conversation:
         """The client's node has answered for this session, so what `_ready` tells is told unasked."""
         session = self.session
         if session.settings.changed:
-            report_changes(self._connection, self.output, session.settings)
+            report_changes(self.output, session.settings, self._connection.own_transport)
             self.output.flush()
         if session.in_block:
             session.state = "idle in transaction"
@@ -418,7 +418,7 @@ class Conversation:
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
-            report_changes(self._connection, self.output, session.settings)
+            report_changes(self.output, session.settings, self._connection.own_transport)
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"

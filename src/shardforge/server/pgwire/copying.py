@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.cleanup import followed_by
@@ -12,9 +12,6 @@ from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
 from shardforge.sql.session.outcome import CopyIn, CopyOut
-
-if TYPE_CHECKING:
-    from shardforge.server.pgwire.connection import Connection
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
 _FLUSH, _SYNC = b"HS"
@@ -25,18 +22,25 @@ class OutOfStepError(NetworkError):
     """A message, be it a Terminate, in the midst of a COPY: what comes next cannot be told from what belongs to it."""
 
 
-async def take_copy(connection: Connection, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
+class Messages(Protocol):
+    """The messages that the client sends."""
+
+    async def next_message(self) -> frontend.Message: ...
+    def bodies_here(self, kind: int) -> list[bytes]: ...
+
+
+async def take_copy(messages: Messages, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
     """COPY FROM STDIN; `ignored` hears of each Sync meanwhile. Raises OutOfStepError, and what the COPY raises."""
-    await followed_by(_take_rows(connection, output, copy, ignored), copy.close)
+    await followed_by(_take_rows(messages, output, copy, ignored), copy.close)
 
 
-async def _take_rows(connection: Connection, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
+async def _take_rows(messages: Messages, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
     output.add(backend.copy_response(b"G", copy.columns, binary=copy.binary))
     output.flush()
     while True:
-        kind, body = await connection.next_message()
+        kind, body = await messages.next_message()
         if kind == COPY_DATA:
-            more = connection.bodies_here(COPY_DATA)  # some clients send a message a row
+            more = messages.bodies_here(COPY_DATA)  # some clients send a message a row
             await copy.feed(b"".join([body, *more]) if more else body)
         elif kind == COPY_DONE:
             output.complete(await copy.finish())

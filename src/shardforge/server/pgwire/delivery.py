@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import asyncio
+from collections.abc import Callable
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.output import WRITE_BYTES, Output
-
-if TYPE_CHECKING:
-    from shardforge.server.pgwire.connection import Connection
-    from shardforge.sql.session.session import Session
+from shardforge.server.statement_log import StatementLog
+from shardforge.sql.session.state import SessionState
 
 WRITES_AT_ONCE: Final = 8
 """So many go before a ReadyForQuery: some thousand notifications, in ten milliseconds."""
-LAST_WORD_SECONDS: Final = 10.0
-"""How long a client has to read why its connection ends, when it has not read what came before."""
 
 
 class Delivery:
     """The `Receiver` of one connection."""
 
-    def __init__(self, connection: Connection, session: Session, output: Output) -> None:
-        self._connection = connection
+    def __init__(
+        self, session: SessionState, output: Output, log: StatementLog, hang_up: Callable[[QueryError], None]
+    ) -> None:
+        """`hang_up` ends the connection with an error."""
+        self._loop = asyncio.get_running_loop()
+        self._log = log
+        self._hang_up = hang_up
         self._session = session
         self._output = output
         self._due = False
@@ -32,7 +35,7 @@ class Delivery:
         """Something has come: told in the loop's next turn, with all else that comes meanwhile."""
         if not self._due:
             self._due = True
-            self._connection.loop.call_soon(self.deliver)
+            self._loop.call_soon(self.deliver)
 
     def deliver(self) -> None:
         """Tell an idle client; another one is told before it is told that it is idle. Notices do not wait for that."""
@@ -56,8 +59,5 @@ class Delivery:
 
     def end(self, error: QueryError) -> None:
         """End the connection, but not amid whatever has filled the inbox."""
-        connection = self._connection
-        connection.sessions.log.error(error, self._session)
-        connection.loop.call_soon(connection.terminate, error)
-        if connection.transport is not None:
-            connection.loop.call_later(LAST_WORD_SECONDS, connection.transport.abort)
+        self._log.error(error, self._session)
+        self._hang_up(error)

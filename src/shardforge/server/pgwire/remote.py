@@ -33,11 +33,10 @@ from shardforge.server.pgwire.conversation import (
     UNNAMED_PORTAL,
     Conversation,
 )
+from shardforge.server.pgwire.greeting import Closed, Estate
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.remote_statements import RemoteStatements
 from shardforge.server.pgwire.replay import Granted
-from shardforge.server.pgwire.startup import Closed
-from shardforge.server.pgwire.succession import Estate
 from shardforge.sql.remote.messages import News, Permit
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError, LeaderNeededError, ended, lost_transaction
@@ -48,7 +47,7 @@ from shardforge.txn.read_index import ReadIndex
 if TYPE_CHECKING:
     from shardforge.server.pgwire.attachment import Attachment
     from shardforge.server.pgwire.connection import Connection
-    from shardforge.server.pgwire.startup import Greeting
+    from shardforge.server.pgwire.greeting import Greeting
 
 AHEAD_BYTES_MAX: Final = 1 << 16
 """A message that is larger is not looked into before its turn."""

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.server.pgwire import backend
+from shardforge.server.pgwire.greeting import Estate
 from shardforge.server.pgwire.journal import Debt, Journal
 from shardforge.server.pgwire.output import Output
-from shardforge.server.pgwire.succession import Estate
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import ended, lost_transaction
 from shardforge.sql.session.restorable import Claim

@@ -8,7 +8,6 @@ from __future__ import annotations
 import hmac
 import secrets
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,46 +19,23 @@ from shardforge.server.follower import follower_of
 from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.attachment import Attachment, session_anew
+from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.scram import ScramExchange
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import login_ticket, unknown_verifier, usable_verifier
 from shardforge.sql.remote.transaction import LeaderLostError
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance
-from shardforge.sql.session.session import Session
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
     from shardforge.server.pgwire.forwarding import Forwarding
-    from shardforge.server.pgwire.succession import Estate
 
 _CONNECTION_OPTIONS = {"user", "database", "options", "replication"}
 PASSWORD_MESSAGE = ord("p")
 SECRET_BYTES = 4
 """Of a cancel key in protocol 3.0."""
 LONG_SECRET_BYTES = 32
-
-
-class Closed(Exception):  # noqa: N818  # not an error: the client has gone
-    """The connection has ended; there is nobody to tell."""
-
-
-@dataclass(slots=True)
-class Greeting:
-    """Who the client turned out to be."""
-
-    user: str
-    database: str
-    host: str
-    session: Session
-    origin: Origin | None = None
-    """The client as another node is told of it, if it has come to this one itself."""
-    attachment: Attachment | None = None
-    """The way to the leader, where that is another node."""
-    estate: Estate | None = None
-    """What the session goes on with that the client had here before, if it had one."""
-    ticket: bytes = b""
-    """What shows the next leader that the client has proved its password, if it had to."""
 
 
 async def greet(connection: Connection) -> Greeting | None:

@@ -7,52 +7,30 @@ it is lost, which the client is told once.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from shardforge.errors import ConsensusError
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.server.pgwire.attachment import session_anew
+from shardforge.server.pgwire.forwarding import Forwarding
 from shardforge.server.pgwire.frontend import parse_body
+from shardforge.server.pgwire.greeting import Estate, Greeting
 from shardforge.server.pgwire.journal import Journal
-from shardforge.server.pgwire.startup import Greeting
 from shardforge.server.pgwire.upstream import Upstream
-from shardforge.sql.functions.draws import Draw
+from shardforge.server.sessions import Sessions
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError
 from shardforge.sql.session.restorable import Claim, belongings_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
-if TYPE_CHECKING:
-    from shardforge.server.pgwire.connection import Connection
-
 LEADERS_MAX: Final = 5
 """How many a session tries, one after the other, before it ends."""
-
-
-@dataclass(frozen=True, slots=True)
-class Estate:
-    """What is left of a session when its leader leads no more."""
-
-    settings: dict[str, str]
-    journal: Journal
-    """The statements that the client has prepared, and the messages that are to be replayed."""
-    status: str = "I"
-    """Of the transaction, as the client knows it, unless that is replayed."""
-    skipping: bool = False
-    """Whether the client has been told an error, and everything up to its next Sync is skipped."""
-    lost: bool = False
-    """Whether something was under way that the client has not been told the end of."""
-    draws: Sequence[Draw] = ()
-    began_us: int = 0
-    """Of the transaction that is replayed (`Draws`)."""
-    claim: Claim = field(default_factory=Claim)
-    """What the session had before that transaction, or else in the end."""
 
 
 def may_go_on(session: Session) -> bool:
@@ -85,28 +63,28 @@ async def own_estate(
     return Estate(session.settings.values(), journal, status, skipping, lost=lost, claim=claim)
 
 
-async def successor(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
+async def successor(sessions: Sessions, forwarding: Forwarding | None, before: Greeting, estate: Estate) -> Greeting:
     """The client's session at the present leader. Raises DatabaseError."""
-    claimants, there = connection.sessions.claimants, connection.loop.create_future()
+    claimants, there = sessions.claimants, asyncio.get_running_loop().create_future()
     if estate.claim.belongings.has_claims:
         claimants.add(there)
     try:
         for _ in range(LEADERS_MAX - 1):
             with suppress(LeaderLostError):  # this one has just ceased to lead, too
-                return await _logged_in(connection, before, estate)
-        return await _logged_in(connection, before, estate)
+                return await _logged_in(sessions, forwarding, before, estate)
+        return await _logged_in(sessions, forwarding, before, estate)
     finally:
         claimants.discard(there)
         there.set_result(None)
 
 
-async def _logged_in(connection: Connection, before: Greeting, estate: Estate) -> Greeting:
-    forwarding, origin = connection.forwarding, before.origin
+async def _logged_in(sessions: Sessions, forwarding: Forwarding | None, before: Greeting, estate: Estate) -> Greeting:
+    origin = before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
     ended = before.session
     ticketed = msgspec.structs.replace(origin, ticket=before.ticket, schema=estate.claim.belongings.schema)
-    session, attachment = await session_anew(connection.sessions, forwarding, ticketed, ended.process_id, ended.secret)
+    session, attachment = await session_anew(sessions, forwarding, ticketed, ended.process_id, ended.secret)
     with attachment.upstream.closed_on_error():
         await undone_by(_resume(session, attachment.upstream, estate), session.close)
     return Greeting(before.user, before.database, before.host, session, origin, attachment, estate, before.ticket)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from shardforge import keys
 from shardforge.errors import unsupported
 from shardforge.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.storedtypes import kind_of
@@ -319,3 +320,26 @@ def _skip_escaped(key: bytes, at: int) -> int:
         if key[at + 1 : at + 2] == b"\x00":
             return at + 2
         at += 2
+
+
+def table_finder(tables: Iterable[Table]) -> Callable[[bytes], int | None]:
+    """A function from a row's key to the oid of its table."""
+    spans: list[tuple[bytes, bytes, Callable[[bytes], bool] | None, int]] = []
+    for table in tables:
+        yield_point()
+        space = IndexSpace(table, table.indexes[0])
+        spans += [(start, end, space.owner(), table.id) for start, end in space.whole()]
+    exact = {start: table for start, _, owns, table in spans if owns is None}
+    lengths = sorted({len(start) for start in exact})
+    shared = [(owns, table) for _, _, owns, table in spans if owns is not None]
+
+    def table_of(key: bytes) -> int | None:
+        for length in lengths:
+            found = exact.get(key[:length])
+            if found is not None:
+                return found
+        if key.startswith(b"g"):
+            return next((table for owns, table in shared if owns(key)), None)
+        return None
+
+    return table_of

@@ -40,7 +40,7 @@ from shardforge.sql.remote.messages import (
     Step,
 )
 from shardforge.sql.remote.scans import pages
-from shardforge.sql.session.transaction.table_locks import TableUse
+from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Coordinator, Isolation, Locked, LockStrength, Transaction, WaitPolicy

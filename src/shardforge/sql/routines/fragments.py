@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_eval_expr, exec_simple
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -17,7 +17,8 @@ from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.privileges import Access, Need
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.reshaping import run_undescribed
@@ -26,7 +27,6 @@ from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.conversion import Given, cast
 from shardforge.sql.routines.frame import Frame
-from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.syntax import Dynamic, Fragment
 from shardforge.sql.routines.variables import Meaning, Names, Shape, Variable
 from shardforge.sql.types import oids
@@ -151,22 +151,27 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
         statement = _single(source.text) if plan is None else plan.statement
         plan = source.plan = _prepare_query(frame, source, statement)
         if source.keyed:
-            plan.prepared = with_places(frame.host, plan.prepared)
+            host = frame.host
+            plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_parsed)
     return await _run(frame, source, plan, most)
 
 
-def with_places(host: Host, prepared: Any) -> Any:
+def with_places(
+    prepared: Any,
+    catalog: CatalogSnapshot,
+    search_path: tuple[str, ...],
+    access: Access | None,
+    prepare: Callable[..., Any],
+) -> Any:
     """A cursor's query, prepared with the keys of its rows if WHERE CURRENT OF can change them."""
     statement = prepared.parsed()
-    query = with_keys(statement.node, host.catalog, host.search_path)
+    query = with_keys(statement.node, catalog, search_path)
     if query is statement.node:
         return prepared
     try:
-        keyed = host.prepare_parsed(
-            replace(statement, node=query), prepared.parameter_types, variables=prepared.variables
-        )
-        if host.access is not None:
-            host.access.check(keyed.needs)
+        keyed = prepare(replace(statement, node=query), prepared.parameter_types, variables=prepared.variables)
+        if access is not None:
+            access.check(keyed.needs)
     except QueryError:  # it has aggregates, or its user may not read the keys
         return prepared
     return keyed

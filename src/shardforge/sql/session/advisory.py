@@ -16,15 +16,14 @@ import struct
 from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
 from shardforge.scheduler.yielding import ROWS, each, run_preemptible
+from shardforge.sql.session.process import AdvisoryHold
+from shardforge.sql.session.state import SessionState
 from shardforge.txn.locks import LockStrength, LockTable
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 LOCKS_MAX: Final = 1_000_000
 """Numbers locked in a serving term."""
@@ -56,27 +55,13 @@ _PACK: Final = struct.Struct(">IIIB").pack
 _UNPACK: Final = struct.Struct(">IIIB").unpack
 
 
-class _Holds:
-    """How one session holds one number: by whether it is shared, how often, and whether its transaction does too."""
-
-    __slots__ = ("counts", "transactional")
-
-    def __init__(self) -> None:
-        self.counts = {True: 0, False: 0}
-        self.transactional: set[bool] = set()
-
-    def holds(self, *, shared: bool) -> bool:
-        """Whether it is held in this way at all."""
-        return self.counts[shared] > 0 or shared in self.transactional
-
-
 class SessionLocks:
     """The advisory locks of one session."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState) -> None:
         self._session = session
         self._number = TxnId(-session.process_id)
-        self._held: dict[bytes, _Holds] = {}
+        self._held = session.advisory_holds
         self.transactional: list[tuple[bytes, bool]] = []
         """What the transaction holds, as (key, shared), in the order in which it was taken."""
         self.journal: list[tuple[bytes, bool, int]] = []
@@ -88,11 +73,6 @@ class SessionLocks:
 
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
-
-    def modes(self, key: bytes) -> list[bool]:
-        """In which ways a key is held: shared (True), exclusively, or both."""
-        holds = self._held.get(key)
-        return [shared for shared in (True, False) if holds is not None and holds.holds(shared=shared)]
 
     def counted(self, limit: int) -> tuple[tuple[bytes, int, int], ...]:
         """So many of the session's locks at most: the key, how often it is held exclusively, and how often shared."""
@@ -149,7 +129,7 @@ class SessionLocks:
     def _note(self, key: bytes, *, shared: bool, transactional: bool) -> None:
         holds = self._held.get(key)
         if holds is None:
-            holds = self._held[key] = _Holds()
+            holds = self._held[key] = AdvisoryHold()
             self._session.instance.store.coordinator.waits.sessions[self._number] = self._transaction
         if not transactional:
             holds.counts[shared] += 1
@@ -233,7 +213,7 @@ class SessionLocks:
             self.release_all()
             self._session.instance.store.coordinator.waits.sessions.pop(self._number, None)
 
-    def _relax(self, key: bytes, holds: _Holds) -> None:
+    def _relax(self, key: bytes, holds: AdvisoryHold) -> None:
         """Hold in the table what is still held."""
         if holds.holds(shared=False):
             return

@@ -12,14 +12,9 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from shardforge.errors import QueryError, TransactionError, unsupported
-from shardforge.sql.session.outcome import Outcome
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.errors import QueryError, unsupported
 
 PAYLOAD_BYTES_MAX: Final = 7999
 CHANNEL_BYTES_MAX: Final = 63
@@ -132,8 +127,12 @@ class Channels:
 class SessionChannels:
     """What one session listens to, what its transaction changes and sends, and what it is to be told."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, channels: Channels, database: str, process_id: int, begin: Callable[[str], None]) -> None:
+        """`begin` opens a transaction for the command that it is given, or refuses the command."""
+        self._channels = channels
+        self._database = database
+        self._process_id = process_id
+        self._begin_transaction = begin
         self.receiver: Receiver | None = None
         """Set by a connection that can be told something between statements."""
         self.listening: dict[str, None] = {}
@@ -158,11 +157,7 @@ class SessionChannels:
     # ---- in a transaction ------------------------------------------------------------------------
 
     def _begin(self, command: str) -> None:
-        session = self._session
-        if session.past is not None:
-            hint = session.past.hint
-            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=hint)
-        session.transaction()  # which is then committed, also without BEGIN
+        self._begin_transaction(command)
         self.changed = True
 
     def listen(self, channel: str) -> None:
@@ -192,7 +187,7 @@ class SessionChannels:
         if len(payload[: PAYLOAD_BYTES_MAX + 1].encode()) > PAYLOAD_BYTES_MAX:
             raise QueryError("payload string too long", "22023")
         self._begin("NOTIFY")
-        self._sent.add(Notification(self._session.process_id, channel, payload))
+        self._sent.add(Notification(self._process_id, channel, payload))
 
     def mark(self) -> tuple[int, int]:
         """Where a savepoint is."""
@@ -206,8 +201,7 @@ class SessionChannels:
 
     def leave_behind(self) -> Callable[[], None]:
         """Take what the transaction sends, whose commit is not decided yet; to be called when it is committed."""
-        session, sent = self._session, self._take()
-        channels, database = session.instance.channels, session.database
+        channels, database, sent = self._channels, self._database, self._take()
         return lambda: channels.publish(database, sent)
 
     def _take(self) -> Sent:
@@ -222,10 +216,10 @@ class SessionChannels:
         if committed:
             for channel, on in changes:
                 self._carry_out(channel, on=on)
-            self._session.instance.channels.publish(self._session.database, sent)
+            self._channels.publish(self._database, sent)
 
     def _carry_out(self, channel: str, *, on: bool) -> None:
-        channels, database = self._session.instance.channels, self._session.database
+        channels, database = self._channels, self._database
         if on:
             self.listening[channel] = None
             channels.add(self, database, channel)
@@ -277,28 +271,7 @@ class SessionChannels:
     def close(self) -> None:
         """The session ends: it listens to nothing, and is told nothing."""
         for channel in self.listening:
-            self._session.instance.channels.remove(self, self._session.database, channel)
+            self._channels.remove(self, self._database, channel)
         self.listening.clear()
         self.inbox.clear()
         self.inbox_bytes = 0
-
-
-# ---------------------------------------------------------------- statements
-
-
-async def listen(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """LISTEN."""
-    session.channels.listen(node["conditionname"])
-    return Outcome("LISTEN")
-
-
-async def unlisten(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """UNLISTEN, of one channel or of all."""
-    session.channels.unlisten(node.get("conditionname", ""))
-    return Outcome("UNLISTEN")
-
-
-async def notify(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """NOTIFY."""
-    session.channels.notify(node["conditionname"], node.get("payload", ""))
-    return Outcome("NOTIFY")

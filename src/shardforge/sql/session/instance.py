@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.config import Config
+from shardforge.ids import TxnId
 from shardforge.ports import Clock
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.store import CatalogStore
@@ -20,8 +21,8 @@ from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.catalog_copies import Copies
 from shardforge.sql.session.channels import Channels
 from shardforge.sql.session.claims import Claims
-from shardforge.sql.session.info.lock_view import blocking_pids
 from shardforge.sql.session.info.sizes import Sizes
+from shardforge.sql.session.process import Process
 from shardforge.telemetry import Telemetry
 from shardforge.txn.locks import LockTable
 
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.session.plan_cache.prepared import Prepared
     from shardforge.sql.session.plan_cache.templates import Form
-    from shardforge.sql.session.session import Session
     from shardforge.txn.following import FollowerStore
     from shardforge.txn.standby import StandbyStore
     from shardforge.txn.store import Store
@@ -106,7 +106,7 @@ class Instance:
     telemetry: Telemetry
     random: random.Random
     plans: PlanCache
-    sessions: dict[int, Session] = field(default_factory=dict)
+    sessions: dict[int, Process] = field(default_factory=dict)
     channels: Channels = field(default_factory=Channels)
     bodies: Bodies = field(default_factory=Bodies)
     """Of functions and procedures, compiled."""
@@ -121,7 +121,7 @@ class Instance:
     set_log_level: Callable[[str], None] = lambda level: None
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
-    interrupt_session: Callable[[Session, bool], bool] = lambda session, terminate: False
+    interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server: cancel a session's statement, or end the session."""
     standby: int = 0
     """The time as of which everything is read, on a node that nobody leads; 0: this node leads."""
@@ -152,7 +152,7 @@ class Instance:
 
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes:
         """How many bytes things take."""
-        return Sizes(self, snapshot)
+        return Sizes(self.store, self.catalog, snapshot)
 
     def interrupt(self, process_id: int, *, terminate: bool) -> bool:
         """Cancel what a session runs, or end it; False when there is no such session."""
@@ -160,8 +160,27 @@ class Instance:
         return session is not None and self.interrupt_session(session, terminate)
 
     def blocking_pids(self, process_id: int) -> list[int]:
-        """The sessions that one waits for."""
-        return blocking_pids(self, process_id)
+        """The sessions that one waits for: they hold a lock that it wants, or have asked for it before."""
+        session = self.sessions.get(process_id)
+        if session is None:
+            return []
+        owners = self.catalog.locks.blockers(session.lock_owner)
+        found = {other.process_id for other in self.sessions.values() if other.lock_owner in owners}
+        transaction = session.open_transaction
+        if transaction is not None:
+            pids = self.process_ids()
+            for blocker in self.store.coordinator.waits.blockers(transaction.id, every=True):
+                found.add(-blocker if blocker < 0 else pids.get(blocker, 0))  # 0: no session is left
+        return sorted(found)
+
+    def process_ids(self) -> dict[TxnId, int]:
+        """The session of each open transaction."""
+        found: dict[TxnId, int] = {}
+        for session in self.sessions.values():
+            transaction = session.open_transaction
+            if transaction is not None:
+                found[transaction.id] = session.process_id
+        return found
 
     def publish(self, changed: CatalogSnapshot) -> None:
         """Make a committed session's definitions everybody's, and tell nodes with copies of the catalog."""
@@ -188,7 +207,7 @@ class Instance:
         if self.workers is not None:
             self.workers.close()
 
-    def add(self, session: Session) -> None:
+    def add(self, session: Process) -> None:
         """A session begins, with what its database reports of itself."""
         catalog = self.catalog.current(session.database)
         session.settings.identities.role(catalog, session.user)  # whatever the role is called later
@@ -198,7 +217,7 @@ class Instance:
         self.sessions[session.process_id] = session
         self.telemetry.connections += 1
 
-    def remove(self, session: Session) -> None:
+    def remove(self, session: Process) -> None:
         """A session has ended."""
         if self.sessions.get(session.process_id) is session:
             del self.sessions[session.process_id]

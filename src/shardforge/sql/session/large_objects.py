@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
@@ -30,10 +30,9 @@ from shardforge.sql.catalog.store import write_changes
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl import remove_large_object_comment
 from shardforge.sql.execute.large_objects import LargeObjectStore
+from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Isolation, Transaction
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 WRITES: Final = 0x20000
 READS: Final = 0x40000
@@ -57,7 +56,7 @@ class _Opened:
 class LargeObjects:
     """The large objects as one session works with them."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState) -> None:
         self._session = session
         self._known: LargeObjectStore | None = None
         self._next = 0
@@ -147,7 +146,7 @@ class LargeObjects:
         store, found = await self._writable(oid)
         found.require_owner(self._access)
         await store.remove(self._transaction(), oid)
-        await remove_large_object_comment(self._session.ddl_context(), oid)
+        await remove_large_object_comment(SessionDdl(self._session), oid)
         for number in [number for number, opened in self.opened.items() if opened.oid == oid]:
             await self.close(number)
         return 1

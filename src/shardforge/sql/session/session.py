@@ -1,7 +1,7 @@
 """A session: one client's statements, in their transactions.
 
-The session decides in which transaction a statement runs and what becomes of it; running it is the executor's work, and
-everything that is not a query goes to `utility`. A statement outside BEGIN runs in an implicit transaction that
+The session decides in which transaction a statement runs and what becomes of it. The executor runs queries, and
+`commands.dispatch` all other statements. A statement outside BEGIN runs in an implicit transaction that
 `finish_implicit` commits: at the end of a simple query's text, or at Sync.
 
 Invariant: whatever a statement raises, the session is afterwards idle with nothing held, or in a failed block that
@@ -12,53 +12,40 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
+from contextlib import ExitStack
 from typing import Any
 
-from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
+from shardforge.errors import QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bind.environment import Variables
-from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.tablelocks import LockOwner
-from shardforge.sql.execute import ExecContext, Executable
-from shardforge.sql.execute.reshaping import ReshapedError, run_undescribed
-from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.draws import Draws
+from shardforge.sql.execute import Executable
+from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session import gaps
+from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
-from shardforge.sql.session.channels import SessionChannels
-from shardforge.sql.session.client_node import ClientNode
 from shardforge.sql.session.commands import dispatch
-from shardforge.sql.session.commands.ddl_context import SessionDdl
-from shardforge.sql.session.cursors import Cursor, cursor_over, end_cursors, returned
-from shardforge.sql.session.info.catalog_functions import CatalogFunctions
-from shardforge.sql.session.info.introspection import UNIX_EPOCH_TO_2000_US, Introspection
+from shardforge.sql.session.cursors import cursor_over, end_cursors, returned
+from shardforge.sql.session.info.introspection import Introspection
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
 from shardforge.sql.session.large_objects import LargeObjects
-from shardforge.sql.session.leaving import leave
-from shardforge.sql.session.names import Names, names_of
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
 from shardforge.sql.session.plan_cache import parameterize
-from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 from shardforge.sql.session.plan_cache.statements import prepare_statement
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.transaction import as_of, older_snapshot, on_commit, read_only
-from shardforge.sql.session.transaction import commit as undecided
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on_commit, read_only
 from shardforge.sql.session.transaction.savepoint import Savepoints
-from shardforge.sql.session.transaction.sequence_use import SequenceUse
-from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.sql.session.transaction.table_locks import locked
-from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.coordinator import Transaction
 
 
-class Session:
+class Session(SessionState):
     """One client's session. Not for use by two tasks at once."""
 
     def __init__(
@@ -72,147 +59,18 @@ class Session:
         settings: Settings | None = None,
         process_id: int = 0,
     ) -> None:
-        self.instance = instance
-        self.coordinator: Coordinator = instance.store.coordinator
-        self.numbers: SequenceStore = instance.catalog.sequences
-        self.user, self.database = user, database
-        self.process_id = process_id or instance.take_process_id()
-        self.leader_process_id = self.process_id
-        """Names the temporary schema. A client keeps its first number, whichever a later leader gives its session."""
-        self.secret, self.client = secret, client
-        self.settings = settings or Settings({"session_authorization": user})
-        self.settings.catalog_now = self.catalog_functions
-        self.past = Past(self) if instance.reads_past else None
-        """How it reads, on a node that does not serve."""
-        self.settings.follows = instance.follower is not None
-        self.prepared: dict[str, Prepared] = {}
-        self.cursors: dict[str, Cursor] = {}
-        self.notices: list[tuple[str, DatabaseError]] = []
-        self.told_lost = False
-        self.numbered_us = 0
-        """When the last transaction began that was asked for its number."""
-        self.client_node: ClientNode | None = None
-        self.draws = Draws()
-        self.sequences = SequenceState(self.settings, self.draws, SequenceUse(self))
-        self.savepoints = Savepoints(self)
-        self.lock_owner = LockOwner(self.process_id)
-        """The transaction's table locks."""
+        settings = settings or Settings({"session_authorization": user})
+        super().__init__(instance, process_id or instance.take_process_id(), user, database, secret, client, settings)
+        self.runner = self
+        self.routines = Routines(self, instance.bodies, cursor_over)
         self.advisory = SessionLocks(self)
         self.large_objects = LargeObjects(self)
-        self.channels = SessionChannels(self)
-        self.routines = Routines(self, instance.bodies, cursor_over)
-        self.overlay: CatalogSnapshot | None = None
-        """The catalog as this transaction's own DDL has made it."""
-        self.status, self.state, self.query = "I", "idle", ""
-        self.started_us = self.state_us = instance.clock.wall_us()
-        self.statement_us = self.transaction_us = self.started_us
-        self._transaction: Transaction | None = None
-        self._modes = self.settings.modes
-        """The settings that the transaction began with."""
-        self._context: ExecContext | None = None
-        self._catalog_functions: CatalogFunctions | None = None
-        self._functions_for: Names | None = None
-        self._known_names: Names | None = None
+        self.savepoints = Savepoints(self, self.advisory, self.large_objects)
         instance.add(self)
-
-    # ------------------------------------------------------------ catalog and contexts
-
-    @property
-    def catalog(self) -> CatalogSnapshot:
-        """The catalog that statements are bound to now."""
-        if self.past is not None and self.past.schema is not None:
-            return self.past.schema
-        if self.overlay is not None:
-            self.overlay = self.instance.catalog.refresh(self.overlay)
-            return self.overlay
-        return self.instance.catalog.current(self.database)
-
-    @property
-    def runs_python(self) -> bool:
-        """Whether functions in Python run here."""
-        return self.instance.config.sql.python_functions
-
-    @property
-    def ended(self) -> bool:
-        """Whether its client has gone."""
-        return self.instance.sessions.get(self.process_id) is not self
-
-    def notice(self, severity: str, sqlstate: str, message: str, **fields: Any) -> None:
-        """Queue a notice for the client; `fields` are those of an error."""
-        self.notices.append((severity, QueryError(message, sqlstate, **fields)))
-
-    def context(self, names: Names | None = None) -> ExecContext:
-        """What a statement runs with; made once a session and brought up to date for each statement."""
-        context = self._context
-        if context is None:
-            evaluation = EvalContext(
-                settings=self.settings,
-                session=self,
-                clock=self.instance.clock,
-                random=self.instance.random,
-                draws=self.draws,
-            )
-            context = self._context = ExecContext(
-                session=self,
-                coordinator=self.coordinator,
-                eval=evaluation,
-                row_numbers=self.numbers,
-                work_memory=self.instance.config.sql.work_memory,
-            )
-        settings, known = self.settings, context.eval
-        context.large = self.instance.columnar if settings.columnar else None
-        known.transaction_us = settings.transaction_us = self.transaction_us - UNIX_EPOCH_TO_2000_US
-        known.statement_us = self.statement_us - UNIX_EPOCH_TO_2000_US
-        known.catalog = self.catalog_functions(names)
-        return context
-
-    def context_for(self, prepared: Prepared) -> ExecContext:
-        """What this statement runs with. Raises: 42501 unless the current user may run it."""
-        names = self.names()
-        if names.access is not None:
-            names.access.check(prepared.needs)
-        return self.context(names)
-
-    def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:
-        """The catalog as SQL functions ask it; made again when the catalog or the search path has changed."""
-        names, known = names or self.names(), self._catalog_functions
-        if known is None or self._functions_for is not names:
-            self._functions_for = names
-            if known is None or known.snapshot is not names.catalog or known.search_path != names.path:
-                known = CatalogFunctions(names.catalog, names.path, self.settings, (self.numbers, self.sequences))
-                self._catalog_functions = known
-            known.access = names.access
-        return known
 
     def virtual_context(self) -> Introspection:
         """What catalog tables make their rows from."""
-        return Introspection(self)
-
-    def ddl_context(self) -> SessionDdl:
-        """What a DDL statement works with."""
-        return SessionDdl(self)
-
-    @property
-    def search_path(self) -> tuple[str, ...]:
-        """search_path as it is searched."""
-        return self.names().path
-
-    @property
-    def access(self) -> Access | None:
-        """What limits the current user; None: nothing does."""
-        return self.names().access
-
-    def names(self) -> Names:
-        """What names are looked up in now; the same object as long as that is the same."""
-        catalog, known = self.catalog, self._known_names
-        if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
-            known = self._known_names = names_of(catalog, self.settings, self.leader_process_id)
-        return known
-
-    def adopt_transaction_defaults(self) -> None:
-        """Outside a block, the next transaction has the session's defaults; an implicit one keeps its modes."""
-        if self.status == "I" and self._transaction is None:
-            self.settings.adopt_transaction_defaults(reads_only=self.past is not None)
+        return Introspection(self, self.large_objects)
 
     # ------------------------------------------------------------ preparing
 
@@ -227,10 +85,6 @@ class Session:
         if len(statements) > 1:
             raise QueryError("cannot insert multiple commands into a prepared statement", "42601")
         return prepare_shared(self, text, statements[0], declared_types)
-
-    def where(self) -> tuple[object, ...]:
-        """What the meaning of a text depends on, for the keys of cached plans."""
-        return (self.database, self.search_path, self.catalog.version, self.settings.binding)
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """The statement from the plan cache, by its text or without its literals."""
@@ -263,69 +117,7 @@ class Session:
             variables,
         )
 
-    def is_fresh(self, prepared: Prepared) -> bool:
-        """Whether neither the catalog nor the settings have changed that a statement was bound to."""
-        return prepared.catalog_version == self.names().version and prepared.binding == self.settings.binding
-
-    def refreshed(self, prepared: Prepared) -> Prepared:
-        """`prepared`, made again when the catalog or the settings it was bound to have changed since.
-
-        Raises ReshapedError when its result columns are no longer the same.
-        """
-        if (prepared.executable is None and prepared.steps is None) or self.is_fresh(prepared):
-            return prepared
-        again = self.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
-        if again.shape != prepared.shape:
-            raise ReshapedError(prepared, again)
-        return again
-
     # ------------------------------------------------------------ transactions
-
-    @property
-    def in_block(self) -> bool:
-        """Whether BEGIN has been given (and the block has not ended)."""
-        return self.status != "I"
-
-    @property
-    def read_only(self) -> bool:
-        """Whether the transaction may not write, by its own choice or because this node cannot."""
-        return self.settings.reads_only or self.past is not None
-
-    def transaction(self) -> Transaction:
-        """The transaction of the current statement, begun when there is none."""
-        if self._transaction is None:
-            self._transaction = self._begin()
-        elif self.settings.modes != self._modes:
-            raise TransactionError(f"the isolation level and {as_of.NAME} must be set before any query", "25001")
-        return self._transaction
-
-    @property
-    def open_transaction(self) -> Transaction | None:
-        """The transaction, if one is under way."""
-        return self._transaction
-
-    def take_back(self, transaction: Transaction | None) -> None:
-        """Statements run in this transaction again, which is about to commit; None: that is over."""
-        self._transaction = transaction
-
-    def _begin(self) -> Transaction:
-        settings, coordinator = self.settings, self.coordinator
-        self._modes = settings.modes
-        if settings.as_of:
-            transaction = coordinator.begin_past(as_of.begin_of_past(self))
-        else:
-            transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
-        transaction.lock_timeout_ms = settings.lock_timeout_ms
-        if settings.skip_damaged:
-            gaps.pass_over(self, transaction)
-        self.lock_owner.transaction = transaction.id
-        return transaction
-
-    def begin_block(self) -> None:
-        """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
-        if self._transaction is None:
-            self.transaction_us = self.draws.began_us or self.statement_us
-        self.status = "T"
 
     async def commit(self) -> bool:
         """Commit what is open and end the block; False when the block had failed and was rolled back instead."""
@@ -344,14 +136,14 @@ class Session:
                 if transaction is not None:
                     if self.client_node is not None and transaction.has_written:
                         await self.client_node.permit(transaction)
-                    await undecided.decide(self, transaction)
+                    await commit.decide(self.instance, transaction)
                     if self.overlay is not None:
                         self.instance.publish(self.overlay)
                         self.overlay = None
             except BaseException as error:  # noqa: BLE001 - it is raised again
                 failure = error
             if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
-                undecided.leave_behind(self, transaction)
+                commit.finish_in_background(self, transaction, self._drop_temporary)
             if failure is not None:
                 if transaction is not None:
                     await transaction.rollback()
@@ -361,15 +153,8 @@ class Session:
             catalog.changing -= redefines
         if transaction is not None:
             self.instance.telemetry.committed(self.database)
-        await undecided.conclude(self, self._ended)
+        await commit.conclude(self.instance, self._ended)
         return True
-
-    @property
-    def commits_plainly(self) -> bool:
-        """Whether COMMIT only hands over the writes: no check, cursor, temporary table, key or DDL comes before."""
-        if self.cursors or self.overlay is not None or self.settings.commit_key or self.names().temporary:
-            return False
-        return self._context is None or not self._context.deferral
 
     async def rollback(self) -> None:
         """Roll back what is open and end the block."""
@@ -407,11 +192,6 @@ class Session:
         if self.large_objects.opened:
             self.large_objects.close_since(frozenset())
 
-    @property
-    def settled(self) -> bool:
-        """Whether there is no implicit transaction to commit: none at all, or a block."""
-        return self.status != "I" or (self._transaction is None and self.overlay is None and not self.settings.mark())
-
     async def finish_implicit(self) -> None:
         """Commit the implicit transaction, if no BEGIN has been given."""
         if not self.settled:
@@ -445,7 +225,7 @@ class Session:
         self.query = text
         self.state = "active"
         if self.past is not None:
-            self.past.look()
+            self.past.look(self._transaction)
 
     def _reads_newest(self) -> bool:
         """Whether a read of one row needs no transaction, and no lock that could have to be waited for."""
@@ -537,7 +317,7 @@ class Session:
             if executable is None:  # a rule was made meanwhile
                 return await dispatch.run(self, prepared, params)
         if past is not None:
-            prepared = await past.begin_statement(transaction, prepared)
+            prepared = await past.begin_statement(transaction, prepared, self.refreshed)
             executable = prepared.executable
             assert executable is not None, "checked to be a query"
             return Outcome("SELECT", prepared.columns, batches=past.stream(executable.stream(self.context(), params)))
@@ -557,7 +337,7 @@ class Session:
         if self.read_only:
             read_only.check_writes(self, prepared)
         if transaction.as_of:
-            as_of.check_tables(self, prepared, transaction.as_of)
+            as_of.check_tables(self.instance.catalog, prepared, transaction.as_of)
         elif 0 < transaction.snapshot < self.instance.catalog.changed:
             prepared = older_snapshot.adapted(self, prepared, transaction.snapshot)
         return prepared
@@ -591,4 +371,19 @@ class Session:
 
     async def close(self) -> None:
         """The client is gone: roll back, free everything, also if a cursor cannot be closed or this is cancelled."""
-        await followed_by(followed_by(self.rollback(), partial(leave, self)), self.routines.python.end)
+        await followed_by(followed_by(self.rollback(), self._leave), self.routines.python.end)
+
+    async def _leave(self) -> None:
+        """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
+        leaving = ExitStack()
+        leaving.callback(self._drop_temporary)
+        leaving.callback(self.instance.remove, self)
+        leaving.callback(self.channels.close)
+        leaving.callback(release_all, self.prepared)
+        try:
+            await self.advisory.leave()
+        finally:
+            leaving.close()
+
+    def _drop_temporary(self) -> None:
+        temporary.drop_in_background(self, Session)

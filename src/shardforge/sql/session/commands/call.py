@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.outcome import Outcome
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
 
 Node = dict[str, Any]
 
 
-async def do(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """DO: an anonymous block."""
     options = {item["DefElem"]["defname"]: item["DefElem"]["arg"]["String"].get("sval", "") for item in node["args"]}
     language = options.get("language", "plpgsql").lower()
@@ -31,12 +29,12 @@ async def do(session: Session, node: Node, prepared: Prepared, params: Sequence[
     return Outcome("DO")
 
 
-def called_columns(session: Session, node: Node, variables: Variables | None) -> tuple[OutputColumn, ...] | None:
+def called_columns(session: SessionState, node: Node, variables: Variables | None) -> tuple[OutputColumn, ...] | None:
     """The result columns of a CALL: its OUT parameters."""
     return session.routines.procedure(node["funccall"], variables=variables).columns
 
 
-async def call(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def call(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """CALL."""
     if session.read_only and session.past is not None:
         raise unsupported("CALL on a node that reads the past")

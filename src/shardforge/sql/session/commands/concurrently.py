@@ -6,7 +6,7 @@ These are CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY, and R
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
@@ -19,14 +19,12 @@ from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
 from shardforge.sql.session.commands.ddl_context import begin_ddl
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.state import SessionState
 
 T = TypeVar("T")
 
 
-async def run(session: Session, statement: Node, text: str) -> str | None:
+async def run(session: SessionState, statement: Node, text: str) -> str | None:
     """Carry out such a statement, and return its tag; None for any other. Raises: 25001 where anything came before."""
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
@@ -40,26 +38,26 @@ async def run(session: Session, statement: Node, text: str) -> str | None:
     return None
 
 
-async def _step(session: Session, work: Callable[[Ddl], Awaitable[T]]) -> T:
+async def _step(session: SessionState, work: Callable[[Ddl], Awaitable[T]]) -> T:
     """Do some work in a transaction of its own."""
     with session.transaction().as_of_now():
         result = await work(Ddl(begin_ddl(session)))
-    await session.commit()
+    await session.runner.commit()
     return result
 
 
-async def _build(session: Session, index: IndexId) -> None:
+async def _build(session: SessionState, index: IndexId) -> None:
     await _step(session, lambda ddl: concurrently.start_writing(ddl, index))
     await _step(session, lambda ddl: concurrently.complete(ddl, index))
 
 
-async def _retire(session: Session, index: IndexId) -> None:
+async def _retire(session: SessionState, index: IndexId) -> None:
     gone = False
     while not gone:
         gone = await _step(session, lambda ddl: concurrently.retire(ddl, index))
 
 
-async def _create_index(session: Session, node: Node) -> str:
+async def _create_index(session: SessionState, node: Node) -> str:
     _check_alone(session, "CREATE INDEX CONCURRENTLY")
     _permitted(session, "IndexStmt", node)
     declared = await _step(session, lambda ddl: concurrently.declare(ddl, node))
@@ -68,7 +66,7 @@ async def _create_index(session: Session, node: Node) -> str:
     return "CREATE INDEX"
 
 
-async def _drop_index(session: Session, node: Node) -> str | None:
+async def _drop_index(session: SessionState, node: Node) -> str | None:
     """DROP INDEX CONCURRENTLY; None for indexes of temporary tables, which no other session uses."""
     _check_alone(session, "DROP INDEX CONCURRENTLY")
     if node.get("behavior") == "DROP_CASCADE":
@@ -84,7 +82,7 @@ async def _drop_index(session: Session, node: Node) -> str | None:
     return "DROP INDEX"
 
 
-async def _reindex(session: Session, node: Node) -> str | None:
+async def _reindex(session: SessionState, node: Node) -> str | None:
     """REINDEX with a transaction for each index; None: it needs none of its own."""
     alone = _begins(session)
     plan = reindex.plan(_permitted(session, "ReindexStmt", node), node)
@@ -97,7 +95,7 @@ async def _reindex(session: Session, node: Node) -> str | None:
     return "REINDEX"
 
 
-async def _rebuild(session: Session, index: IndexId, plan: reindex.Plan) -> None:
+async def _rebuild(session: SessionState, index: IndexId, plan: reindex.Plan) -> None:
     if not plan.concurrently:
         await _step(session, lambda ddl: reindex.rebuild(ddl, index, verbose=plan.verbose))
         return
@@ -108,11 +106,11 @@ async def _rebuild(session: Session, index: IndexId, plan: reindex.Plan) -> None
         await _retire(session, twin)
 
 
-async def _detach(session: Session, statement: Node, text: str) -> str:
+async def _detach(session: SessionState, statement: Node, text: str) -> str:
     _check_alone(session, "ALTER TABLE ... DETACH CONCURRENTLY")
     with session.transaction().as_of_now():
         tag = await execute_ddl(statement, begin_ddl(session), text)
-    await session.commit()
+    await session.runner.commit()
     ddl = Ddl(begin_ddl(session))
     table = find(ddl, statement["AlterTableStmt"]["relation"])
     if isinstance(table, Table):  # transactions that began meanwhile may still commit rows to the former partition
@@ -120,7 +118,7 @@ async def _detach(session: Session, statement: Node, text: str) -> str:
     return tag
 
 
-def _permitted(session: Session, name: str, node: Node) -> Ddl:
+def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
     """What the statement begins with. Raises: 42501."""
     ddl = Ddl(begin_ddl(session))
     if ddl.ctx.access is not None:
@@ -128,12 +126,12 @@ def _permitted(session: Session, name: str, node: Node) -> Ddl:
     return ddl
 
 
-def _begins(session: Session) -> bool:
+def _begins(session: SessionState) -> bool:
     """Whether nothing came before in the transaction."""
     return not session.in_block and session.settled
 
 
-def _check_alone(session: Session, statement: str) -> None:
+def _check_alone(session: SessionState, statement: str) -> None:
     if not _begins(session):
         raise _not_alone(statement)
 

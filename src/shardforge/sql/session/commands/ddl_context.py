@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.bulk.workers import Workers
@@ -16,11 +16,8 @@ from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.settings.restricted import as_owner
 from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Transaction
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-
 
 ENDING_US: Final = 5_000_000
 """How long DROP DATABASE waits for sessions that use it, as PostgreSQL does."""
@@ -29,7 +26,7 @@ ENDING_US: Final = 5_000_000
 class SessionDdl:
     """The session as DDL sees it: its transaction, its catalog (own changes included), and a way to speak."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState) -> None:
         self.session = session
 
     @property
@@ -154,9 +151,9 @@ class SessionDdl:
             self.session.channels.speak()
 
 
-def begin_ddl(session: Session) -> SessionDdl:
+def begin_ddl(session: SessionState) -> SessionDdl:
     """What the next DDL statement works with, in the session's transaction."""
     context = session.context()
     context.transaction = session.transaction()
     context.transaction.begin_statement()
-    return session.ddl_context()
+    return SessionDdl(session)

@@ -14,7 +14,7 @@ from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
-from shardforge.sql.session import channels, temporary
+from shardforge.sql.session import temporary
 from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.commands import (
     concurrently,
@@ -114,12 +114,6 @@ def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitabl
     if function is not None:
         return function(session, node, prepared, params)
     return _ddl(session, prepared)
-
-
-def is_plain(prepared: Prepared) -> bool:
-    """Whether it begins or ends a transaction, and names nothing: clients send the same text again and again."""
-    statement = prepared.node.get("TransactionStmt")
-    return statement is not None and not statement.keys() & {"savepoint_name", "gid"}
 
 
 def run_now(session: Session, prepared: Prepared) -> Outcome | None:
@@ -319,10 +313,28 @@ async def _discard(session: Session, node: Node, prepared: Prepared, params: Seq
         session.channels.unlisten()
         session.advisory.release_all()
     if target in ("DISCARD_ALL", "DISCARD_TEMP"):
-        await temporary.discard(session)
+        await temporary.discard(session, session.execute)
     if target in ("DISCARD_ALL", "DISCARD_SEQUENCES"):
         session.sequences.forget()
     return Outcome(target.replace("_", " "))
+
+
+async def _listen(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """LISTEN."""
+    session.channels.listen(node["conditionname"])
+    return Outcome("LISTEN")
+
+
+async def _unlisten(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """UNLISTEN, of one channel or of all."""
+    session.channels.unlisten(node.get("conditionname", ""))
+    return Outcome("UNLISTEN")
+
+
+async def _notify(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """NOTIFY."""
+    session.channels.notify(node["conditionname"], node.get("payload", ""))
+    return Outcome("NOTIFY")
 
 
 async def _refused(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -340,9 +352,9 @@ _TABLE: dict[str, Run] = {
     "VariableShowStmt": _show,
     "ConstraintsSetStmt": set_constraints.run,
     "DiscardStmt": _discard,
-    "ListenStmt": channels.listen,
-    "UnlistenStmt": channels.unlisten,
-    "NotifyStmt": channels.notify,
+    "ListenStmt": _listen,
+    "UnlistenStmt": _unlisten,
+    "NotifyStmt": _notify,
     "PrepareStmt": prepared_sql.prepare,
     "ExecuteStmt": prepared_sql.execute,
     "DeallocateStmt": prepared_sql.deallocate,

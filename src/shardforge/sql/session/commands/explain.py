@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
@@ -12,11 +12,9 @@ from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.commands.explain_formats import FORMATS
 from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.oids import TEXT
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
@@ -57,7 +55,7 @@ def columns_of(node: Node) -> tuple[OutputColumn, ...]:
     return (OutputColumn(ColumnId(-1), "QUERY PLAN", oid),)
 
 
-async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
     columns, options = columns_of(node), _options(node)
     whole = _prepared(session, prepared, node["query"])
@@ -71,7 +69,7 @@ async def run(session: Session, node: Node, prepared: Prepared, params: Sequence
         lines = ["Utility Statement"]
     elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
         begun_ns, lines = session.instance.clock.monotonic_ns(), inner.executable.plan.explain()
-        await session.run(whole, params)
+        await session.runner.run(whole, params)
         lines.append(_time_since(session, begun_ns))
     elif analyzes:
         lines = await _analyze(session, inner, values)
@@ -87,13 +85,13 @@ async def run(session: Session, node: Node, prepared: Prepared, params: Sequence
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
 
 
-def _prepared(session: Session, outer: Prepared, node: Node) -> Prepared:
+def _prepared(session: SessionState, outer: Prepared, node: Node) -> Prepared:
     """A statement that is a part of another one."""
     statement = replace(outer.statement, node=node)
-    return session.prepare_parsed(statement, outer.parameter_types, variables=outer.variables)
+    return session.runner.prepare_parsed(statement, outer.parameter_types, variables=outer.variables)
 
 
-def _planned(session: Session, prepared: Prepared, params: Sequence[Any]) -> tuple[Prepared, Sequence[Any]]:
+def _planned(session: SessionState, prepared: Prepared, params: Sequence[Any]) -> tuple[Prepared, Sequence[Any]]:
     """The statement whose plan is shown, with its values: some statements only run a query."""
     ((name, node),) = prepared.node.items()
     if name == "ExecuteStmt":
@@ -120,7 +118,7 @@ def _explain_steps(prepared: Prepared) -> list[str]:
     return lines[1:] or ["Query rewrites to nothing"]
 
 
-async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> list[str]:
+async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]) -> list[str]:
     assert inner.executable is not None, "checked by the caller"
     context, past = session.context(), session.past
     transaction = context.transaction = session.transaction()
@@ -128,9 +126,9 @@ async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> 
         transaction.begin_statement()
     else:
         past.check(inner)
-    inner = await session.made_ready(inner, transaction)
+    inner = await session.runner.made_ready(inner, transaction)
     if past is not None:
-        inner = await past.begin_statement(transaction, inner)
+        inner = await past.begin_statement(transaction, inner, session.refreshed)
     executable = inner.executable
     if executable is None:  # a rule was made meanwhile
         raise serialization_failure(cause="change of a definition")
@@ -138,5 +136,5 @@ async def _analyze(session: Session, inner: Prepared, params: Sequence[Any]) -> 
     return [*await executable.analyze(context, params), _time_since(session, begun_ns)]
 
 
-def _time_since(session: Session, begun_ns: int) -> str:
+def _time_since(session: SessionState, begun_ns: int) -> str:
     return f"Execution Time: {(session.instance.clock.monotonic_ns() - begun_ns) / 1e6:.3f} ms"

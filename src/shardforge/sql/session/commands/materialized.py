@@ -4,27 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.views import materialized
+from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.settings.restricted import as_owner
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.descriptors import Table
-    from shardforge.sql.session.session import Session
 
 Node = dict[str, Any]
 
 
-async def create(session: Session, node: Node, prepared: Prepared) -> Outcome:
+async def create(session: SessionState, node: Node, prepared: Prepared) -> Outcome:
     """CREATE MATERIALIZED VIEW [IF NOT EXISTS] ... [WITH NO DATA]."""
     context = session.context()
     context.transaction = session.transaction()
-    ddl = Ddl(session.ddl_context(), prepared.statement.text)
+    ddl = Ddl(SessionDdl(session), prepared.statement.text)
     with context.transaction.as_of_now():
         table = await materialized.create_materialized_view(ddl, node)
     if table is None or node["into"].get("skipData"):
@@ -33,19 +32,19 @@ async def create(session: Session, node: Node, prepared: Prepared) -> Outcome:
         return Outcome(f"SELECT {await _fill(session, ddl, table, prepared)}")
 
 
-async def refresh(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def refresh(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """REFRESH MATERIALIZED VIEW [CONCURRENTLY] ... [WITH NO DATA]."""
     if session.read_only:
         raise read_only.refusal("REFRESH MATERIALIZED VIEW")
     context = session.context()
     context.transaction = session.transaction()
-    ddl = Ddl(session.ddl_context(), prepared.statement.text)
+    ddl = Ddl(SessionDdl(session), prepared.statement.text)
     with context.transaction.as_of_now():
         table = await materialized.begin_refresh(ddl, node)
     with as_owner(session, table):
         if node.get("concurrent"):
             select = _rows_of(ddl, table)
-            rows, _ = await session.fetch_all(await _run(session, prepared, select))
+            rows, _ = await session.runner.fetch_all(await _run(session, prepared, select))
             with context.transaction.as_of_now():
                 await materialized.replace_rows(ddl, table, rows)
         elif not node.get("skipData"):
@@ -60,11 +59,11 @@ def _rows_of(ddl: Ddl, table: Table) -> Node:
     return {"SelectStmt": select}
 
 
-async def _run(session: Session, prepared: Prepared, node: Node) -> Outcome:
-    return await session.run(session.prepare_parsed(replace(prepared.statement, node=node, text=""), ()))
+async def _run(session: SessionState, prepared: Prepared, node: Node) -> Outcome:
+    return await session.runner.run(session.runner.prepare_parsed(replace(prepared.statement, node=node, text=""), ()))
 
 
-async def _fill(session: Session, ddl: Ddl, table: Table, prepared: Prepared) -> int:
+async def _fill(session: SessionState, ddl: Ddl, table: Table, prepared: Prepared) -> int:
     """Insert the query's rows; how many there are."""
     insert = {"relation": materialized.computed(ddl.catalog, table), "selectStmt": _rows_of(ddl, table)}
     filled = await _run(session, prepared, {"InsertStmt": insert})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
@@ -15,16 +15,14 @@ from shardforge.sql.routines.fragments import with_places
 from shardforge.sql.session.cursors import Cursor, RowSource, once
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.table_locks import prepare_locked
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 Node = dict[str, Any]
 FETCH_ALL = 2**63 - 1
 
 
-def find(session: Session, name: str) -> Prepared:
+def find(session: SessionState, name: str) -> Prepared:
     """The prepared statement of that name; 26000 when there is none."""
     found = session.prepared.get(name)
     if found is None:
@@ -32,7 +30,7 @@ def find(session: Session, name: str) -> Prepared:
     return found
 
 
-async def prepare(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def prepare(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """PREPARE name (types) AS statement."""
     name = node["name"]
     if name in session.prepared:
@@ -43,14 +41,14 @@ async def prepare(session: Session, node: Node, prepared: Prepared, params: Sequ
     return Outcome("PREPARE")
 
 
-def define(session: Session, statement: Statement, types: Sequence[int]) -> None:
+def define(session: SessionState, statement: Statement, types: Sequence[int]) -> None:
     """Prepare what a PREPARE names, with parameters of these types."""
     node = statement.node["PrepareStmt"]
     inner = replace(statement, node=node["query"])
-    session.prepared[node["name"]] = replace(session.prepare_parsed(inner, types), by_sql=True)
+    session.prepared[node["name"]] = replace(session.runner.prepare_parsed(inner, types), by_sql=True)
 
 
-def _environment(session: Session, text: str) -> BindEnvironment:
+def _environment(session: SessionState, text: str) -> BindEnvironment:
     return BindEnvironment(
         catalog=session.catalog,
         search_path=session.search_path,
@@ -60,12 +58,12 @@ def _environment(session: Session, text: str) -> BindEnvironment:
     )
 
 
-async def execute(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def execute(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """EXECUTE name (values)."""
-    return await session.run(*executed(session, node, prepared.text))
+    return await session.runner.run(*executed(session, node, prepared.text))
 
 
-def executed(session: Session, node: Node, text: str) -> tuple[Prepared, list[Any]]:
+def executed(session: SessionState, node: Node, text: str) -> tuple[Prepared, list[Any]]:
     """The prepared statement that an EXECUTE names, and its values. Raises: 26000, 42601."""
     known = find(session, node["name"])
     target = session.refreshed(known)
@@ -87,7 +85,7 @@ def executed(session: Session, node: Node, text: str) -> tuple[Prepared, list[An
     return target, values
 
 
-async def deallocate(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def deallocate(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """DEALLOCATE name | ALL."""
     name = node.get("name")
     if name is None:
@@ -99,7 +97,7 @@ async def deallocate(session: Session, node: Node, prepared: Prepared, params: S
     return Outcome("DEALLOCATE")
 
 
-def deallocate_all(session: Session) -> None:
+def deallocate_all(session: SessionState) -> None:
     """Forget all prepared statements."""
     release_all(session.prepared)
     if session.client_node is not None:
@@ -111,7 +109,7 @@ def deallocate_all(session: Session) -> None:
 CURSOR_SCROLL, CURSOR_NO_SCROLL, CURSOR_HOLD = 0x2, 0x4, 0x20
 
 
-async def declare(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def declare(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """DECLARE name CURSOR FOR query."""
     name, options = node["portalname"], node.get("options", 0)
     hold = bool(options & CURSOR_HOLD)
@@ -122,8 +120,8 @@ async def declare(session: Session, node: Node, prepared: Prepared, params: Sequ
     inner = await prepare_locked(
         session, replace(prepared.statement, node=node["query"]), prepared.parameter_types, prepared.variables
     )
-    inner = with_places(session, inner)
-    outcome = await session.run(inner, params, AS_FETCHED)
+    inner = with_places(inner, session.catalog, session.search_path, session.access, session.runner.prepare_parsed)
+    outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:
         await source.begin()  # the columnar copy answers as of the moment at which it is first asked
@@ -133,14 +131,14 @@ async def declare(session: Session, node: Node, prepared: Prepared, params: Sequ
     return Outcome("DECLARE CURSOR")
 
 
-def _cursor(session: Session, name: str) -> Cursor:
+def _cursor(session: SessionState, name: str) -> Cursor:
     found = session.cursors.get(name)
     if found is None:
         raise QueryError(f'cursor "{name}" does not exist', "34000")
     return found
 
 
-async def fetch(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def fetch(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """FETCH and MOVE, in every direction."""
     cursor = _cursor(session, node["portalname"])
     count = int(node.get("howMany", 0))
@@ -161,7 +159,7 @@ async def fetch(session: Session, node: Node, prepared: Prepared, params: Sequen
     return Outcome(f"FETCH {len(rows)}", cursor.columns, rows=rows)
 
 
-async def close(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def close(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """CLOSE name | ALL."""
     name = node.get("portalname")
     if name is None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace as replace_fields
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -17,15 +17,13 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.statements import constraints_to_revalidate
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
 
-
-async def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def run(session: SessionState, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Mark the foreign keys and CHECKs that the statement selects as NOT VALID. Raises: 42501, 25006, 0A000."""
     if session.access is not None:
         raise QueryError("permission denied for table pg_constraint", "42501")
@@ -34,8 +32,8 @@ async def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Ou
     query = constraints_to_revalidate(prepared.node)
     assert query is not None, "the caller has looked"
     statement = replace_fields(prepared.statement, node=query)
-    selecting = session.prepare_parsed(statement, prepared.parameter_types, variables=prepared.variables)
-    rows, _ = await session.fetch_all(await session.run(selecting, params))
+    selecting = session.runner.prepare_parsed(statement, prepared.parameter_types, variables=prepared.variables)
+    rows, _ = await session.runner.fetch_all(await session.runner.run(selecting, params))
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))
         for table_id, oid in rows:

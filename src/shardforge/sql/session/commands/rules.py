@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement
@@ -23,6 +23,8 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.plan_cache.prepared import Prepared, Step
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.stored.rules import (
     ROWS,
     StatementRows,
@@ -38,22 +40,10 @@ from shardforge.sql.stored.rules import (
     without_rules,
 )
 
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
-
 Node = dict[str, Any]
 _EVENTS: Final = {"InsertStmt": INSERT, "UpdateStmt": UPDATE, "DeleteStmt": DELETE}
 _WORDS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
 _RIGHTS: Final = {INSERT: "a", UPDATE: "w", DELETE: "d"}
-
-
-class Step(NamedTuple):
-    """One of the statements."""
-
-    prepared: Prepared
-    counts: bool = False
-    """Whether its command tag is that of the whole."""
 
 
 class Prepare(Protocol):
@@ -230,18 +220,18 @@ def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
         need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need
         for need in action.needs
     )
-    steps = action.steps and tuple(s._replace(prepared=_as_owner(s.prepared, relation, rule)) for s in action.steps)
+    steps = action.steps and tuple(replace(s, prepared=_as_owner(s.prepared, relation, rule)) for s in action.steps)
     return replace(action, needs=needs, steps=steps)
 
 
-async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Carry out the statements that take a statement's place."""
     prepared = session.refreshed(prepared)
     session.context_for(prepared)  # checks the rights
     tag, rows, columns = f"{prepared.tag} 0", None, prepared.columns
     for step in prepared.steps or ():
-        outcome = await session.run(step.prepared, params)
-        found, own = await session.fetch_all(outcome)
+        outcome = await session.runner.run(step.prepared, params)
+        found, own = await session.runner.fetch_all(outcome)
         if prepared.columns is None and outcome.columns is not None:
             columns, rows = outcome.columns, found  # a rule's SELECT, which only the simple protocol shows
         if step.counts:

@@ -6,21 +6,19 @@ Source: PostgreSQL 15, AfterTriggerSetState in src/backend/commands/trigger.c.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.outcome import Outcome
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
 
 Node = dict[str, Any]
 
 
-async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """SET CONSTRAINTS { ALL | name, ... } { DEFERRED | IMMEDIATE }; IMMEDIATE checks at once what was deferred."""
     if not session.in_block:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
@@ -38,7 +36,7 @@ async def run(session: Session, node: Node, prepared: Prepared, params: Sequence
     return Outcome("SET CONSTRAINTS")
 
 
-def _deferrable(session: Session, name: Node, *, deferred: bool) -> set[int]:
+def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int]:
     """Oids of the deferrable constraints of that name in the first schema that has any."""
     if name.get("catalogname", session.database) != session.database:
         shown = ".".join(name[part] for part in ("catalogname", "schemaname", "relname"))

@@ -5,17 +5,15 @@ Asked of the leading node, or of one that stands by, so every shard is known her
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.ids import ShardId
 from shardforge.keys import without_values
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.descriptors import Table
-    from shardforge.sql.session.instance import Instance
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.state import SessionState
 
 NAME = "shards"
 _BOOL, _INT8, _TEXT = 16, 20, 25
@@ -37,7 +35,7 @@ def columns() -> tuple[OutputColumn, ...]:
     return tuple(OutputColumn(ColumnId(-1 - offset), name, oid) for offset, (name, oid) in enumerate(_COLUMNS))
 
 
-def rows(session: Session, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:
+def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:
     """One row a shard, in key order. Raises QueryError 42P01 for a table that is not there."""
     snapshot = session.catalog
     names = {storage_number(table): table.name for table in snapshot.tables()}

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -30,17 +30,16 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.session.copy.defaults import Numbers, defaults_of
+from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.copy.defaults import Defaults, Numbers, defaults_of
 from shardforge.sql.session.copy.encoded import EncodedRows
+from shardforge.sql.session.copy.format import CopyFormat
 from shardforge.sql.session.copy.from_stdin import PIECE_BYTES, CopyIn, Insertion
 from shardforge.sql.session.copy.lines import LineReader
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import UTF8
 from shardforge.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
 from shardforge.txn.coordinator import Isolation
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.copy.format import CopyFormat
-    from shardforge.sql.session.session import Session
 
 HELD_BYTES: Final = 1 << 20
 """A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
@@ -97,7 +96,7 @@ class BulkCopyIn:
 
     binary = False
 
-    def __init__(self, session: Session, into: Insertion, again: Callable[[], Awaitable[Insertion]]) -> None:
+    def __init__(self, session: SessionState, into: Insertion, again: Callable[[], Awaitable[Insertion]]) -> None:
         """`again` makes another INSERT, once the table has changed."""
         self.columns = len(into.columns)
         self._session = session
@@ -143,7 +142,7 @@ class BulkCopyIn:
             await encoded.finish()
         tag = await (await self._row_by_row()).finish()
         if encoded is not None and encoded.kept:
-            await self._session.commit()
+            await self._session.runner.commit()
         return tag
 
     async def close(self) -> None:
@@ -328,10 +327,10 @@ def _is_private(ddl: Ddl, table: Table) -> bool:
     return known is None or known.storage_id != table.storage_id
 
 
-async def _begun(session: Session, into: Insertion, rows: CopyIn) -> _Load | EncodedRows | None:
+async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load | EncodedRows | None:
     """A load into the table; None where rows have to go one by one."""
     table, workers = into.table, session.instance.workers
-    ddl = Ddl(session.ddl_context())
+    ddl = Ddl(SessionDdl(session))
     if (
         not _is_free(table)
         or ddl.transaction.isolation is not Isolation.READ_COMMITTED
@@ -339,11 +338,11 @@ async def _begun(session: Session, into: Insertion, rows: CopyIn) -> _Load | Enc
         or await has_rows(ddl, table)
     ):
         return await _encoded(session, into, rows)
-    defaults = defaults_of(session, into.context, into.executable)
+    defaults = defaults_of(session.catalog, into.context, into.executable)
     if workers is None or not workers.available or defaults is None:
         return None
     new = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
-    numbers = Numbers(session, defaults.sequences)
+    numbers = _numbers(session, defaults)
     sent = _sent(session, into._replace(table=new), defaults.constants, header=into.form.header)
     work = await workers.take()
     try:
@@ -354,7 +353,14 @@ async def _begun(session: Session, into: Insertion, rows: CopyIn) -> _Load | Enc
     return _Load(ddl, work, table, new, numbers)
 
 
-def _is_unread(session: Session, into: Insertion) -> bool:
+def _numbers(session: SessionState, defaults: Defaults) -> Numbers:
+    """The values of the defaults' sequences. Raises: 42501 unless the user may use them."""
+    for sequence in defaults.sequences.values():
+        session.catalog_functions().check_use(sequence.id)
+    return Numbers(defaults.sequences, session.instance.catalog.sequences, session.sequences)
+
+
+def _is_unread(session: SessionState, into: Insertion) -> bool:
     """Whether nothing reads the new rows before they are committed: no rule of the table, and no other statement."""
     table, transaction = into.table, into.context.transaction
     assert transaction is not None, "an INSERT has one"
@@ -371,17 +377,19 @@ def _is_unread(session: Session, into: Insertion) -> bool:
     )
 
 
-async def _encoded(session: Session, into: Insertion, rows: CopyIn, lines: int = 0) -> EncodedRows | None:
+async def _encoded(session: SessionState, into: Insertion, rows: CopyIn, lines: int = 0) -> EncodedRows | None:
     """Rows of whatever table, from a line on; None where they have to go one by one."""
-    workers, defaults = session.instance.workers, defaults_of(session, into.context, into.executable)
+    workers, defaults = session.instance.workers, defaults_of(session.catalog, into.context, into.executable)
     if workers is None or not workers.available or defaults is None:
         return None
     sent = _sent(session, into, defaults.constants, header=into.form.header and not lines)
-    numbers, unread = Numbers(session, defaults.sequences), _is_unread(session, into)
-    return await EncodedRows.begun(session, workers, sent, numbers, rows, lines, unread=unread)
+    numbers, unread = _numbers(session, defaults), _is_unread(session, into)
+    return await EncodedRows.begun(
+        session.instance.catalog.sequences, workers, sent, numbers, rows, lines, unread=unread
+    )
 
 
-def _sent(session: Session, into: Insertion, constants: dict[int, str], *, header: bool) -> Sent:
+def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, header: bool) -> Sent:
     settings, form = session.settings, into.form
     enums = {}
     for column in into.columns:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from json.encoder import encode_basestring as quote
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
@@ -27,12 +27,13 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
+from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.outcome import Outcome, Row
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
+from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feed import COALESCE_SECONDS, Feed, changes
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 Node = dict[str, Any]
 OPTION = "changefeed"
@@ -116,7 +117,7 @@ def _timestamp(given: dict[str, Node | None], name: str) -> Timestamp | None:
     raise QueryError(f"{name.upper()} requires a timestamp as a change feed tells it", "22023")
 
 
-async def open_feed(session: Session, node: Node, options: Options) -> Outcome:
+async def open_feed(session: SessionState, node: Node, options: Options) -> Outcome:
     """The stream, from a moment within this call on."""
     relation = node.get("relation")
     if relation is None or node.get("is_from") or node.get("attlist"):
@@ -148,18 +149,20 @@ async def open_feed(session: Session, node: Node, options: Options) -> Outcome:
         since = coordinator.past(options.cursor, now)
         if catalog.redefined.get(table.id, 0) > since:
             raise unsupported(f'changes of table "{name}" from before its definition changed')
-    return Outcome("SELECT", COLUMNS, batches=_rows(session, table, since, options))
+    return Outcome("SELECT", COLUMNS, batches=_rows(session.instance, session.settings, table, since, options))
 
 
-async def _rows(session: Session, table: Table, since: Timestamp, options: Options) -> AsyncIterator[list[Row]]:
-    write, clock = _Writer(session, table), session.instance.clock
+async def _rows(
+    instance: Instance, settings: Settings, table: Table, since: Timestamp, options: Options
+) -> AsyncIterator[list[Row]]:
+    write, clock = _Writer(settings, table), instance.clock
     space = IndexSpace(table, table.indexes[0])
-    coordinator = session.instance.store.coordinator
+    coordinator = instance.store.coordinator
     coordinator.past(since, coordinator.oracle.last)
     feed = Feed(coordinator, space.whole(), space.owner(), since)
     try:
         if options.initial_scan:
-            async with aclosing(_initial(session, table, feed.position)) as chunks:
+            async with aclosing(_initial(coordinator, table, feed.position)) as chunks:
                 async for chunk in chunks:
                     yield [(feed.position, "initial", None, write(row)) for row in chunk]
             yield [(feed.position, "resolved", None, None)]
@@ -180,9 +183,9 @@ async def _rows(session: Session, table: Table, since: Timestamp, options: Optio
         feed.close()
 
 
-async def _initial(session: Session, table: Table, at: Timestamp) -> AsyncGenerator[list[bytes], None]:
+async def _initial(coordinator: Coordinator, table: Table, at: Timestamp) -> AsyncGenerator[list[bytes], None]:
     """The rows that are there at a timestamp, which the feed pins."""
-    transaction = session.instance.store.coordinator.begin_past(at)
+    transaction = coordinator.begin_past(at)
     space = IndexSpace(table, table.indexes[0])
     owns = space.owner()
     try:
@@ -202,9 +205,9 @@ def _event(before: bytes | None, after: bytes | None) -> str:
 class _Writer:
     """Rows as JSON objects, the table's columns in order."""
 
-    def __init__(self, session: Session, table: Table) -> None:
+    def __init__(self, settings: Settings, table: Table) -> None:
         self._decode = row_codec(table).decode
-        self._settings = session.settings
+        self._settings = settings
         positions = stored_positions(table)
         self._columns = [
             (quote(column.name) + ":", positions[column.id], json_writer(column.type_oid))

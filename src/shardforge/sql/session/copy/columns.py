@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pyarrow as pa
 
@@ -13,15 +13,13 @@ from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.columnar.arrow import schema_of, writer
 from shardforge.sql.columnar.arrow_texts import TextsOf, texts_of
 from shardforge.sql.columnar.files import WRITERS, FileReader, as_csv
-from shardforge.sql.columnar.queries import ArrowAnswers
+from shardforge.sql.columnar.queries import ArrowAnswers, ColumnarQueries
 from shardforge.sql.columnar.scales import scales_of
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.settings.values import Settings
 
 BATCH_ROWS: Final = 8192
 """Rows of the row engine that become one record batch."""
@@ -32,7 +30,15 @@ class ColumnsOut:
 
     binary = True
 
-    def __init__(self, session: Session, prepared: Prepared, outcome: Outcome, form: str) -> None:
+    def __init__(
+        self,
+        prepared: Prepared,
+        outcome: Outcome,
+        form: str,
+        settings: Settings,
+        context: ExecContext,
+        columnar: ColumnarQueries | None,
+    ) -> None:
         executable, found = prepared.executable, prepared.columns
         assert executable is not None, "what is copied is a query"
         assert found is not None, "it has columns"
@@ -40,11 +46,10 @@ class ColumnsOut:
         self._outcome = outcome
         self._schema = schema_of(found, scales_of(executable.plan.query, found))
         self._writers = [
-            writer(field, column.type, session.settings) for field, column in zip(self._schema, found, strict=True)
+            writer(field, column.type, settings) for field, column in zip(self._schema, found, strict=True)
         ]
         self._form = form
         self._count = 0
-        context, columnar = session.context(), session.instance.columnar
         if context.large is not None and columnar is not None:  # asked when the first rows are
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.rows import may_wait
@@ -14,9 +16,6 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import output_function
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 NEXTVAL: Final = 1574
 """Its number in pg_proc."""
@@ -32,7 +31,7 @@ class Defaults(NamedTuple):
     """Each row gets the next value."""
 
 
-def defaults_of(session: Session, context: ExecContext, executable: Executable) -> Defaults | None:
+def defaults_of(catalog: CatalogSnapshot, context: ExecContext, executable: Executable) -> Defaults | None:
     """The defaults of an INSERT; None where one is another for each row, and no sequence's next value."""
     root = executable.plan.root
     assert isinstance(root, nodes.Insert), "a COPY inserts"
@@ -44,7 +43,7 @@ def defaults_of(session: Session, context: ExecContext, executable: Executable) 
             if value is not None:
                 found.constants[column] = output_function(types[column], STORED_TEXT)(value)
             continue
-        sequence = session.catalog.relation_by_id(_sequence_of(expression))
+        sequence = catalog.relation_by_id(_sequence_of(expression))
         if not isinstance(sequence, Sequence) or types[column] not in _INTEGERS:
             return None
         found.sequences[column] = sequence
@@ -66,32 +65,30 @@ def _sequence_of(expression: tree.Expression) -> int:
 class Numbers:
     """The values of sequences that a COPY uses, drawn before its rows are read: a line at most has one."""
 
-    def __init__(self, session: Session, sequences: dict[int, Sequence]) -> None:
-        """Raises: 42501 unless the user may use them."""
-        self._session = session
+    def __init__(self, sequences: dict[int, Sequence], store: SequenceStore, state: SequenceState) -> None:
+        self._store = store
+        self._state = state
         self._sequences = sequences
         self._drawn: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
-        for sequence in sequences.values():
-            session.catalog_functions().check_use(sequence.id)
 
     async def draw(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
         """So many more of each: (first, step, how many). Raises: 2200H."""
         found: dict[int, list[tuple[int, int, int]]] = {}
         for column, sequence in self._sequences.items():
             found[column] = []
-            await self._session.sequences.user.locked(sequence.id, partial(self._draw, column, count, found[column]))
+            await self._state.user.locked(sequence.id, partial(self._draw, column, count, found[column]))
         return found
 
     async def _draw(self, column: int, count: int, found: list[tuple[int, int, int]], sequence: Sequence) -> None:
         while count > 0:
-            first, some = await self._session.instance.catalog.sequences.draw(sequence, count)
+            first, some = await self._store.draw(sequence, count)
             found.append((first, sequence.increment, some))
             self._drawn[column].append((sequence, first, some))
             count -= some
 
     def used(self, rows: int) -> None:
         """So many rows got their values: what currval and lastval say from now on. The other values are given back."""
-        state, store = self._session.sequences, self._session.instance.catalog.sequences
+        state, store = self._state, self._store
         for drawn in self._drawn.values():
             left = rows
             for sequence, first, some in drawn:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.sliced import count
@@ -20,19 +19,25 @@ from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Readi
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.sequences import SequenceStore
 from shardforge.sql.session.copy.defaults import Numbers
 from shardforge.sql.session.copy.from_stdin import CopyIn
 from shardforge.txn.bulk.loaded import Source
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 
 class EncodedRows:
     """Rows on their way through a worker into a transaction."""
 
     def __init__(
-        self, session: Session, work: Work, sent: Sent, numbers: Numbers, rows: CopyIn, lines: int, *, unread: bool
+        self,
+        sequences: SequenceStore,
+        work: Work,
+        sent: Sent,
+        numbers: Numbers,
+        rows: CopyIn,
+        lines: int,
+        *,
+        unread: bool,
     ) -> None:
         """`rows` takes them; so many `lines` came before. `unread`: nothing reads them before they are committed."""
         self._work = work
@@ -42,7 +47,7 @@ class EncodedRows:
         """Rows that have the next values of sequences from `numbers`."""
         self._lines = lines
         """How many lines the worker has not read, and so has not counted."""
-        self._sequences = session.instance.catalog.sequences
+        self._sequences = sequences
         self._storage = storage_number(sent.table)
         self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._unread = unread
@@ -55,7 +60,15 @@ class EncodedRows:
 
     @classmethod
     async def begun(
-        cls, session: Session, workers: Workers, sent: Sent, numbers: Numbers, rows: CopyIn, lines: int, *, unread: bool
+        cls,
+        sequences: SequenceStore,
+        workers: Workers,
+        sent: Sent,
+        numbers: Numbers,
+        rows: CopyIn,
+        lines: int,
+        *,
+        unread: bool,
     ) -> EncodedRows:
         """Have a worker ready."""
         work = await workers.take()
@@ -64,7 +77,7 @@ class EncodedRows:
         except BaseException:
             await work.close()
             raise
-        return cls(session, work, sent, numbers, rows, lines, unread=unread)
+        return cls(sequences, work, sent, numbers, rows, lines, unread=unread)
 
     @property
     def rows(self) -> int:

@@ -6,15 +6,14 @@ import os
 from collections.abc import Callable
 from errno import ENOSPC
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
+from typing import IO, Any, Final, TypeVar
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import on_thread
+from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.outcome import CopyIn, CopyOut, Outcome
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 T = TypeVar("T")
 
@@ -26,7 +25,7 @@ _READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
 _STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirectoryError: "42809"}
 
 
-def check(session: Session, *, program: bool, reads: bool) -> None:
+def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -> None:
     """Refuse what the user may not do, and programs. Raises: 42501, 0A000."""
     if program:
         role, name, what = _EXECUTERS, "pg_execute_server_program", "to or from an external program"
@@ -34,8 +33,7 @@ def check(session: Session, *, program: bool, reads: bool) -> None:
         role, name, what = _READERS, "pg_read_server_files", "from a file"
     else:
         role, name, what = _WRITERS, "pg_write_server_files", "to a file"
-    user = session.settings.acting_role(session.catalog)
-    if not user.superuser and role not in memberships(session.catalog, user, inherited=True):
+    if not user.superuser and role not in memberships(catalog, user, inherited=True):
         message = f"must be superuser or have privileges of the {name} role to COPY {what}"
         hint = "Anyone can COPY to stdout or from stdin. psql's \\copy command also works for anyone."
         raise QueryError(message, "42501", hint=hint)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import parts
+from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.policies import limited_by
@@ -17,6 +18,7 @@ from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.ddl import create_table_for_query
 from shardforge.sql.ddl.views.materialized import computed
 from shardforge.sql.session.commands import materialized, prepared_sql
+from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.copy import bulk, changefeed
 from shardforge.sql.session.copy import files as copy_files
 from shardforge.sql.session.copy.binary import HEADER, TRAILER, tuple_writer
@@ -32,7 +34,10 @@ from shardforge.sql.session.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.session.copy.options import column_list, copy_format, with_columns
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.statements import carried_query
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 from shardforge.sql.types.encodings import encode
@@ -41,20 +46,16 @@ from shardforge.sql.types.registry import (
     send_function,
 )
 
-if TYPE_CHECKING:
-    from shardforge.sql.bind.tree import OutputColumn
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
-
 Node = dict[str, Any]
 
 
-async def run(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """COPY table|query TO and COPY table FROM: the client, or a file of this node."""
     path, reads = node.get("filename"), bool(node.get("is_from"))
     if path is None:
         return await (_copy_from(session, node, prepared) if reads else _copy_to(session, node, prepared, params))
-    copy_files.check(session, program=bool(node.get("is_program")), reads=reads)
+    user = session.settings.acting_role(session.catalog)
+    copy_files.check(session.catalog, user, program=bool(node.get("is_program")), reads=reads)
     if reads:
         file = copy_files.opened_to_read(path)
         try:
@@ -69,14 +70,14 @@ async def run(session: Session, node: Node, prepared: Prepared, params: Sequence
     return await copy_files.unload(unloaded, copy_files.opened_to_write(path))
 
 
-async def _copy_to(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     node, feed = changefeed.take_options(node)
     if feed is not None:
         form = copy_format(node, session.settings.show("client_encoding"))
         if form.columns:
             raise unsupported(f"a change feed in the format {form.columns}")
         outcome = await changefeed.open_feed(session, node, feed)
-        return _copy_out(session, outcome, changefeed.COLUMNS, form)
+        return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = _what_to_copy(session, node)
     inner = await prepare_locked(session, replace(prepared.statement, node=query))
     if inner.columns is None:
@@ -86,19 +87,23 @@ async def _copy_to(session: Session, node: Node, prepared: Prepared, params: Seq
         raise QueryError("COPY query must have a RETURNING clause", "0A000")
     names = [column.name for column in inner.columns]
     form = with_columns(form, node, names, relation, known or names)
-    outcome = await session.run(inner, params)
+    outcome = await session.runner.run(inner, params)
     if form.columns:
         from shardforge.sql.session.copy.columns import ColumnsOut  # loads pyarrow
 
-        return Outcome(copy_out=ColumnsOut(session, inner, outcome, form.columns))
-    return _copy_out(session, outcome, inner.columns, form)
+        return Outcome(
+            copy_out=ColumnsOut(
+                inner, outcome, form.columns, session.settings, session.context(), session.instance.columnar
+            )
+        )
+    return _copy_out(session.settings, outcome, inner.columns, form)
 
 
-def _copy_out(session: Session, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> Outcome:
-    return Outcome(copy_out=(_BinaryOut if form.binary else _TextOut)(session, outcome, columns, form))
+def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> Outcome:
+    return Outcome(copy_out=(_BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
 
 
-def _what_to_copy(session: Session, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
+def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
     """The format of a COPY TO, its query, and the relation that it is about with its columns, or "" and nothing."""
     query = node.get("query")
     if query is not None:
@@ -147,9 +152,9 @@ def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[st
 class _Out:
     """COPY TO STDOUT: the rows, and how many they were."""
 
-    def __init__(self, session: Session, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
+    def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
         self.columns = len(columns)
-        self._settings = session.settings
+        self._settings = settings
         self._outcome = outcome
         self._names = [column.name for column in columns]
         self._types = [column.type for column in columns]
@@ -216,7 +221,7 @@ class _BinaryOut(_Out):
         yield due + TRAILER
 
 
-async def _copy_from(session: Session, node: Node, prepared: Prepared) -> Outcome:
+async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> Outcome:
     if session.read_only:
         name = node["relation"]
         table = session.catalog.relation(name.get("schemaname"), name["relname"], session.search_path)
@@ -226,7 +231,7 @@ async def _copy_from(session: Session, node: Node, prepared: Prepared) -> Outcom
     return Outcome(copy_in=_Watched(copy[0], session, copy[1].id))
 
 
-async def _copy_in(session: Session, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
+async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
     """Who takes the rows, and the table."""
     into = await _insertion(session, node, prepared)
     if not into.form.columns:
@@ -237,7 +242,7 @@ async def _copy_in(session: Session, node: Node, prepared: Prepared) -> tuple[Co
     return ColumnsIn(stream, into.context, into.table, into.columns, into.form.columns), into.table
 
 
-def _rows_in(session: Session, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
+def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
     if "whereClause" in node or not bulk.fits(into):
         return CopyIn(into)
 
@@ -250,7 +255,7 @@ def _rows_in(session: Session, node: Node, prepared: Prepared, into: Insertion) 
 class _Watched:
     """A COPY FROM that pg_stat_progress_copy shows."""
 
-    def __init__(self, copy: CopyInStream, session: Session, table: int) -> None:
+    def __init__(self, copy: CopyInStream, session: SessionState, table: int) -> None:
         self.columns = copy.columns
         self.binary = copy.binary
         self._copy = copy
@@ -278,7 +283,7 @@ class _Watched:
         await self._copy.close()
 
 
-async def _insertion(session: Session, node: Node, prepared: Prepared) -> Insertion:
+async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> Insertion:
     relation = node["relation"]
     found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
     if isinstance(found, View) and found.fires_instead("i"):
@@ -302,17 +307,17 @@ async def _insertion(session: Session, node: Node, prepared: Prepared) -> Insert
     if "whereClause" in node:
         insert["copyCondition"] = node["whereClause"]
     types = [by_name[name].type_oid for name in names]
-    inner = session.prepare_parsed(replace(prepared.statement, node={"InsertStmt": insert}), types)
+    inner = session.runner.prepare_parsed(replace(prepared.statement, node={"InsertStmt": insert}), types)
     context = session.context_for(inner)
     context.transaction = session.transaction()
     context.transaction.begin_statement()
-    inner = await session.made_ready(inner, context.transaction)
+    inner = await session.runner.made_ready(inner, context.transaction)
     assert inner.executable is not None, "an INSERT is planned"
     columns = [by_name[name] for name in names]
     return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)
 
 
-async def create_table_as(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def create_table_as(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """CREATE TABLE AS and SELECT INTO."""
     if session.read_only:
         raise read_only.refusal(read_only.command_name(prepared.node))
@@ -335,12 +340,12 @@ async def create_table_as(session: Session, node: Node, prepared: Prepared, para
         raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)
     with context.transaction.as_of_now():
-        made = await create_table_for_query(into, inner.columns, session.ddl_context(), exists_ok)
+        made = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
     if made is None or into.get("skipData"):
         return Outcome("CREATE TABLE AS")
     insert = {"relation": computed(session.catalog, made), **_source_of_insert(query)}
     filling = replace(statement, node={"InsertStmt": insert})
-    filled = await session.run(session.prepare_parsed(filling, types, variables=variables), params)
+    filled = await session.runner.run(session.runner.prepare_parsed(filling, types, variables=variables), params)
     count = int(filled.tag.rsplit(" ", 1)[1])
     return Outcome(f"SELECT {count}")
 

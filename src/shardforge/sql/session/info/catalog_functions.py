@@ -31,18 +31,19 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
-from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
 from shardforge.sql.catalog.typenames import extension_name
 from shardforge.sql.ddl.routines.bodies import statements_of
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
 from shardforge.sql.session.info.object_descriptions import describe_object
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
 from shardforge.sql.session.info.search_objects import SearchObjects
-from shardforge.sql.session.owned_sequences import owned_sequence
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.partition_constraints import partition_constraint
 from shardforge.sql.stored.printer import (
@@ -469,7 +470,7 @@ class CatalogFunctions(SearchObjects):
         relation = self.snapshot.relation_by_id(self.regclass_in(table))
         if relation is None:
             raise QueryError(f'relation "{table}" does not exist', "42P01")
-        found = owned_sequence(self.snapshot, relation, column)
+        found = _owned_sequence(self.snapshot, relation, column)
         return None if found is None else quote_qualified(*self.snapshot.qualified_name(found))
 
     # ---- descriptions ----------------------------------------------------------------------------
@@ -544,4 +545,14 @@ class CatalogFunctions(SearchObjects):
 
     def has_role(self, role: str | int, other: str | int, rights: str) -> bool | None:
         """pg_has_role."""
-        return has_role(self, role, other, rights)
+        return has_role(self.snapshot, role, other, rights)
+
+
+def _owned_sequence(snapshot: CatalogSnapshot, relation: Relation, name: str) -> SequenceDescriptor | None:
+    """The sequence that a column owns; views, indexes and sequences have none. Raises: 42703."""
+    if not isinstance(relation, (Table, View, VirtualTable)) or name in SYSTEM_COLUMNS:
+        return None
+    column = next((c for c in relation.columns if c.name == name and not c.dropped), None)
+    if column is None:
+        raise QueryError(f'column "{name}" of relation "{relation.name}" does not exist', "42703")
+    return snapshot.parts.owned_sequences.get((relation.id, column.id)) if isinstance(relation, Table) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -18,15 +18,13 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.session.info.lock_view import advisory_locks, row_locks
+from shardforge.sql.session.large_objects import LargeObjects
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.sql.session.settings.values import Settings
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-
-UNIX_EPOCH_TO_2000_US = 946_684_800_000_000
+from shardforge.sql.session.state import SessionState
 
 
-def _hidden(other: Session) -> Activity:
+def _hidden(other: Process) -> Activity:
     """A session of another role."""
     name = other.settings.show("application_name")
     query = "<insufficient privilege>"
@@ -36,8 +34,9 @@ def _hidden(other: Session) -> Activity:
 class Introspection:
     """The `VirtualContext` of one session."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState, large_objects: LargeObjects) -> None:
         self.session = session
+        self._objects = large_objects
         self._positions: dict[int, Position] = {}
         self._large_objects: list[LargeObject] | None = None
         self._snapshot: CatalogSnapshot | None = None
@@ -183,7 +182,7 @@ class Introspection:
 
         async def read() -> None:
             found: list[LargeObject] = []
-            store = await session.large_objects.store(TableLockMode.ACCESS_SHARE)
+            store = await self._objects.store(TableLockMode.ACCESS_SHARE)
             async for some in store.all(session.transaction()):
                 found += some
             self._large_objects = found

@@ -5,28 +5,24 @@ Keys are not decoded for anything else; here it is told to which table one belon
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator
+from typing import Any
 
-from shardforge.ids import TxnId
-from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import table_finder
 from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.advisory import Tag
+from shardforge.sql.session.instance import Instance
 from shardforge.txn.locks import LockStrength
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.instance import Instance
 
 LISTED_MAX = 1000
 
 
 def row_locks(instance: Instance, *snapshots: CatalogSnapshot) -> Iterator[RowLock]:
     """Every lock and waiter; tables are looked for in the snapshots."""
-    finders = [table_finder(snapshot) for snapshot in snapshots]
-    pids = _sessions(instance)
+    finders = [table_finder(snapshot.tables()) for snapshot in snapshots]
+    pids = instance.process_ids()
     locks = instance.store.coordinator.router.shards[0].locks  # those of all shards
     for key, txn, strength, granted in locks.entries():
         table = next((t for find in finders if (t := find(key)) is not None), None)
@@ -40,54 +36,8 @@ def advisory_locks(instance: Instance) -> Iterator[AdvisoryLock]:
         if not granted:
             yield AdvisoryLock(-number, *Tag.unpack(key), strength is not LockStrength.UPDATE, granted=False)
         elif session is not None:
-            for shared in session.advisory.modes(key):
+            for shared in session.advisory_modes(key):
                 yield AdvisoryLock(-number, *Tag.unpack(key), shared, granted=True)
-
-
-def blocking_pids(instance: Instance, pid: int) -> list[int]:
-    """The sessions that one waits for: they hold a lock that it wants, or have asked for it before."""
-    session = instance.sessions.get(pid)
-    if session is None:
-        return []
-    owners = instance.catalog.locks.blockers(session.lock_owner)
-    found = {other.process_id for other in instance.sessions.values() if other.lock_owner in owners}
-    transaction = session.open_transaction
-    if transaction is not None:
-        pids = _sessions(instance)
-        for blocker in instance.store.coordinator.waits.blockers(transaction.id, every=True):
-            found.add(-blocker if blocker < 0 else pids.get(blocker, 0))  # as PostgreSQL: 0 where no session is left
-    return sorted(found)
-
-
-def _sessions(instance: Instance) -> dict[TxnId, int]:
-    return {
-        session.open_transaction.id: session.process_id
-        for session in instance.sessions.values()
-        if session.open_transaction is not None
-    }
-
-
-def table_finder(snapshot: CatalogSnapshot) -> Callable[[bytes], int | None]:
-    """A function from a row's key to the oid of its table."""
-    spans: list[tuple[bytes, bytes, Callable[[bytes], bool] | None, int]] = []
-    for table in snapshot.tables():
-        yield_point()
-        space = IndexSpace(table, table.indexes[0])
-        spans += [(start, end, space.owner(), table.id) for start, end in space.whole()]
-    exact = {start: table for start, _, owns, table in spans if owns is None}
-    lengths = sorted({len(start) for start in exact})
-    shared = [(owns, table) for _, _, owns, table in spans if owns is not None]
-
-    def table_of(key: bytes) -> int | None:
-        for length in lengths:
-            found = exact.get(key[:length])
-            if found is not None:
-                return found
-        if key.startswith(b"g"):
-            return next((table for owns, table in shared if owns(key)), None)
-        return None
-
-    return table_of
 
 
 def document(instance: Instance) -> dict[str, Any]:

@@ -5,15 +5,16 @@ Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (getObjectDescription
 
 from __future__ import annotations
 
+from collections import abc
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.integers import regoperator_text
 from shardforge.sql.types.registry import UNNAMED
@@ -22,13 +23,21 @@ from shardforge.sql.virtual.functions import LANGUAGES
 from shardforge.sql.virtual.indexes import METHODS, families
 from shardforge.sql.virtual.relations import default_oid, rewrite_oid
 
-if TYPE_CHECKING:
-    from shardforge.sql.session.info.catalog_functions import CatalogFunctions
-
 _METHOD_NAMES: Final = {oid: name for oid, name, _, _ in METHODS}
 
 
-def _relation(catalog: CatalogFunctions, oid: int) -> str | None:
+class ObjectNames(Protocol):
+    """Writes the names of objects, as a search path sees them."""
+
+    snapshot: CatalogSnapshot
+    search_path: abc.Sequence[str]
+
+    def regclass_out(self, oid: int) -> str: ...
+    def regprocedure_out(self, oid: int) -> str: ...
+    def format_type(self, oid: int, typmod: int | None) -> str: ...
+
+
+def _relation(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.relation_by_id(oid)
     if found is None:
         return None
@@ -43,7 +52,7 @@ def _relation(catalog: CatalogFunctions, oid: int) -> str | None:
     return f"{kind} {catalog.regclass_out(oid)}"
 
 
-def _column(catalog: CatalogFunctions, oid: int, number: int) -> str | None:
+def _column(catalog: ObjectNames, oid: int, number: int) -> str | None:
     found = catalog.snapshot.relation_by_id(oid)
     if isinstance(found, (Table, View)):
         for column in found.columns:
@@ -52,7 +61,7 @@ def _column(catalog: CatalogFunctions, oid: int, number: int) -> str | None:
     return None
 
 
-def _constraint(catalog: CatalogFunctions, oid: int) -> str | None:
+def _constraint(catalog: ObjectNames, oid: int) -> str | None:
     parts = catalog.snapshot.parts
     found = parts.constraints.get(oid) or parts.triggers.get(oid)  # a constraint trigger has its constraint's oid
     if found is None:
@@ -62,7 +71,7 @@ def _constraint(catalog: CatalogFunctions, oid: int) -> str | None:
     return f"{shown} on {_relation(catalog, holder.id)}" if isinstance(holder, Table) else shown
 
 
-def _default(catalog: CatalogFunctions, oid: int) -> str | None:
+def _default(catalog: ObjectNames, oid: int) -> str | None:
     for table in catalog.snapshot.tables():
         for column in table.columns:
             if default_oid(table.id, column.id) == oid:
@@ -70,7 +79,7 @@ def _default(catalog: CatalogFunctions, oid: int) -> str | None:
     return None
 
 
-def _rule(catalog: CatalogFunctions, oid: int) -> str | None:
+def _rule(catalog: ObjectNames, oid: int) -> str | None:
     for relation, _ in catalog.snapshot.queries():
         if rewrite_oid(relation.id) == oid:
             return f"rule _RETURN on {_relation(catalog, relation.id)}"
@@ -80,7 +89,7 @@ def _rule(catalog: CatalogFunctions, oid: int) -> str | None:
     return None
 
 
-def _policy(catalog: CatalogFunctions, oid: int) -> str | None:
+def _policy(catalog: ObjectNames, oid: int) -> str | None:
     for table in catalog.snapshot.tables():
         for policy in table.policies:
             if policy.oid == oid:
@@ -88,7 +97,7 @@ def _policy(catalog: CatalogFunctions, oid: int) -> str | None:
     return None
 
 
-def _trigger(catalog: CatalogFunctions, oid: int) -> str | None:
+def _trigger(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.parts.triggers.get(oid)
     if found is None:
         return None
@@ -96,36 +105,36 @@ def _trigger(catalog: CatalogFunctions, oid: int) -> str | None:
     return f"trigger {quote_identifier(trigger.name)} on {_relation(catalog, relation.id)}"
 
 
-def _type(catalog: CatalogFunctions, oid: int) -> str | None:
+def _type(catalog: ObjectNames, oid: int) -> str | None:
     name = catalog.format_type(oid, None)
     return None if name in (UNNAMED, "-") else f"type {name}"
 
 
-def _function(catalog: CatalogFunctions, oid: int) -> str | None:
+def _function(catalog: ObjectNames, oid: int) -> str | None:
     text = catalog.regprocedure_out(oid)
     return f"function {text}" if "(" in text else None
 
 
-def _operator(catalog: CatalogFunctions, oid: int) -> str | None:
+def _operator(catalog: ObjectNames, oid: int) -> str | None:
     text = regoperator_text(oid)
     return f"operator {text}" if "(" in text else None
 
 
-def _cast(catalog: CatalogFunctions, oid: int) -> str | None:
+def _cast(catalog: ObjectNames, oid: int) -> str | None:
     for (source, target), row in pgdata.casts().items():
         if row.oid == oid:
             return f"cast from {catalog.format_type(source, None)} to {catalog.format_type(target, None)}"
     return None
 
 
-def _class(catalog: CatalogFunctions, oid: int) -> str | None:
+def _class(catalog: ObjectNames, oid: int) -> str | None:
     for row in pgdata.opclasses():
         if row.oid == oid:
             return f"operator class {row.opcname} for access method {_METHOD_NAMES[row.opcmethod]}"
     return None
 
 
-def _family(catalog: CatalogFunctions, oid: int) -> str | None:
+def _family(catalog: ObjectNames, oid: int) -> str | None:
     for row in families(catalog.snapshot):
         if row["oid"] == oid:
             return f"operator family {row['opfname']} for access method {_METHOD_NAMES[row['opfmethod']]}"
@@ -136,46 +145,46 @@ def _named(word: str, name: str | None) -> str | None:
     return None if name is None else f"{word} {quote_identifier(name)}"
 
 
-def _schema(catalog: CatalogFunctions, oid: int) -> str | None:
+def _schema(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.schema_by_id(oid)
     return _named("schema", None if found is None else found.name)
 
 
-def _role(catalog: CatalogFunctions, oid: int) -> str | None:
+def _role(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.role_by_id(oid)
     return _named("role", None if found is None else found.name)
 
 
-def _database(catalog: CatalogFunctions, oid: int) -> str | None:
+def _database(catalog: ObjectNames, oid: int) -> str | None:
     return _named("database", next((d.name for d in catalog.snapshot.databases() if d.id == oid), None))
 
 
-def _extension(catalog: CatalogFunctions, oid: int) -> str | None:
+def _extension(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.extensions.get(oid)
     return _named("extension", None if found is None else found.name)
 
 
-def _language(catalog: CatalogFunctions, oid: int) -> str | None:
+def _language(catalog: ObjectNames, oid: int) -> str | None:
     return _named("language", next((name for known, name, *_ in LANGUAGES if known == oid), None))
 
 
-def _object(catalog: CatalogFunctions, oid: int) -> str | None:
+def _object(catalog: ObjectNames, oid: int) -> str | None:
     found = object_by_id(catalog.snapshot, oid)
     return (
         None if found is None else f"{WORDS[type(found)]} {object_name(catalog.snapshot, found, catalog.search_path)}"
     )
 
 
-def _search_parser(catalog: CatalogFunctions, oid: int) -> str | None:
+def _search_parser(catalog: ObjectNames, oid: int) -> str | None:
     return 'text search parser "default"' if oid == PARSER else None
 
 
-def _search_template(catalog: CatalogFunctions, oid: int) -> str | None:
+def _search_template(catalog: ObjectNames, oid: int) -> str | None:
     name = next((name for name, known in TEMPLATES.items() if known == oid), None)
     return None if name is None else f"text search template {name}"
 
 
-_KINDS: Final[dict[str, Callable[[CatalogFunctions, int], str | None]]] = {
+_KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
     "pg_attrdef": _default,
     "pg_authid": _role,
     "pg_cast": _cast,
@@ -202,7 +211,7 @@ _KINDS: Final[dict[str, Callable[[CatalogFunctions, int], str | None]]] = {
 }
 
 
-def describe_object(catalog: CatalogFunctions, classid: int, oid: int, part: int) -> str | None:
+def describe_object(catalog: ObjectNames, classid: int, oid: int, part: int) -> str | None:
     """What pg_describe_object says; None for an object that is not there. Raises: XX000 for no class of objects."""
     if classid == oid == 0:
         return None

@@ -5,8 +5,8 @@ Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_nam
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Protocol
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -19,13 +19,12 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.privileges import Securable, column_rights, options_of, rights_of
+from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.types import oids
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 
 Wanted = set[tuple[str, bool]]
 """(letter, with grant option) of each right of which one is enough."""
@@ -74,24 +73,23 @@ def _wanted(kind: str, text: str) -> Wanted:
     return found
 
 
-def _role(known: CatalogFunctions, given: str | int) -> Role | None:
-    """The role that is asked about; None: only what everybody may counts. Raises: 42704."""
-    if isinstance(given, int):
-        return known.snapshot.role_by_id(given)
-    if given == "public":
-        return None
-    role = known.snapshot.role_named(given)
-    if role is None:
-        raise QueryError(f'role "{given}" does not exist', "42704")
-    return role
+class NameLookup(Protocol):
+    """Finds the objects that names mean under a search path."""
+
+    snapshot: CatalogSnapshot
+    search_path: Sequence[str]
+
+    def regclass_in(self, text: str) -> int: ...
+    def regtype_in(self, text: str) -> int: ...
+    def regnamespace_in(self, text: str) -> int: ...
 
 
 def has_privilege(
-    known: CatalogFunctions, kind: str, role: str | int, given: str | int, column: str | int | None, text: str
+    known: NameLookup, kind: str, role: str | int, given: str | int, column: str | int | None, text: str
 ) -> bool | None:
     """Whether a role has one of the rights on an object; None when there is no such object."""
     wanted = _wanted(kind, text)
-    who = _role(known, role)
+    who = _role(known.snapshot, role)
     superuser = who is not None and who.superuser and bool(wanted)
     if kind in ("language", "tablespace"):
         return superuser or kind == "language"
@@ -141,7 +139,7 @@ def _columns(found: Securable, kind: str, column: str | int | None) -> Iterable[
     return (live[column],)
 
 
-def _object(known: CatalogFunctions, kind: str, given: str | int) -> Securable | VirtualTable | bool | None:
+def _object(known: NameLookup, kind: str, given: str | int) -> Securable | VirtualTable | bool | None:
     """The object; True: one that everybody may use. Raises what there is to say of a name that means nothing."""
     catalog = known.snapshot
     if kind in ("table", "column", "any_column", "sequence"):
@@ -152,7 +150,7 @@ def _object(known: CatalogFunctions, kind: str, given: str | int) -> Securable |
             return relation
         return True  # an index, on which there are no rights
     if kind == "schema":
-        return catalog.schema_by_id(known.regnamespace_in(known.quoted(given)) if isinstance(given, str) else given)
+        return catalog.schema_by_id(known.regnamespace_in(quote_identifier(given)) if isinstance(given, str) else given)
     if kind == "database":
         named = next((d for d in catalog.databases() if given in (d.id, d.name)), None)
         if named is None and isinstance(given, str):
@@ -169,9 +167,21 @@ def _object(known: CatalogFunctions, kind: str, given: str | int) -> Securable |
     return (pgdata.proc_by_oid(oid) is not None or None) if routine is None else routine.routine
 
 
-def has_role(known: CatalogFunctions, role: str | int, other: str | int, text: str) -> bool | None:
+def _role(catalog: CatalogSnapshot, given: str | int) -> Role | None:
+    """The role that is asked about; None: only what everybody may counts. Raises: 42704."""
+    if isinstance(given, int):
+        return catalog.role_by_id(given)
+    if given == "public":
+        return None
+    role = catalog.role_named(given)
+    if role is None:
+        raise QueryError(f'role "{given}" does not exist', "42704")
+    return role
+
+
+def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: str) -> bool | None:
     """pg_has_role."""
-    who, wanted = _role(known, role), _role(known, other)
+    who, wanted = _role(catalog, role), _role(catalog, other)
     if wanted is None:
         return None
     found = False
@@ -185,5 +195,5 @@ def has_role(known: CatalogFunctions, role: str | int, other: str | int, text: s
         if option:
             found |= who.superuser or wanted.id in who.admin_of
         else:
-            found |= who.superuser or wanted.id in memberships(known.snapshot, who, inherited=name == "USAGE")
+            found |= who.superuser or wanted.id in memberships(catalog, who, inherited=name == "USAGE")
     return found

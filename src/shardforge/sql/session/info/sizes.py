@@ -16,12 +16,14 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, Part, amount_of
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
-    from shardforge.sql.session.instance import Instance
+    from shardforge.txn.following import FollowerStore
+    from shardforge.txn.standby import StandbyStore
 
 SEQUENCE_BYTES: Final = 8192
 """What PostgreSQL says of any sequence."""
@@ -31,8 +33,11 @@ DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 class Sizes:
     """Sizes of what one snapshot of the catalog names; None for what it does not."""
 
-    def __init__(self, instance: Instance, snapshot: CatalogSnapshot) -> None:
-        self._instance = instance
+    def __init__(
+        self, store: Store | StandbyStore | FollowerStore, catalogs: CatalogStore, snapshot: CatalogSnapshot
+    ) -> None:
+        self._store = store
+        self._catalogs = catalogs
         self._snapshot = snapshot
 
     def relation(self, oid: int) -> int | None:
@@ -62,7 +67,7 @@ class Sizes:
         """The catalog of a database, and all its tables and indexes. Raises: 3D000 for an unknown name."""
         for database in self._snapshot.databases():
             if which in (database.id, database.name):
-                catalog = self._instance.catalog.current(database.name)
+                catalog = self._catalogs.current(database.name)
                 stored = sum(self._index(table, index) for table in catalog.tables() for index in table.indexes)
                 return stored + sum(self._catalog(kind, database.id) for kind in sorted(set(KIND_OF.values())))
         if isinstance(which, str):
@@ -97,7 +102,7 @@ class Sizes:
         return self._amount(space.whole(), space.owner())
 
     def _amount(self, spans: Iterable[tuple[bytes, bytes]], owns: Owns) -> Amount:
-        store = self._instance.store
+        store = self._store
         parts: list[Part] = []
         sizes: dict[ShardId, int] = {}
         here: set[ShardId] = set()
@@ -116,6 +121,6 @@ class Sizes:
 
     def _followed(self, shard: ShardId) -> Engine | None:
         """The engine of this node's replica of a shard that another node leads."""
-        store = self._instance.store
+        store = self._store
         replica = store.host.find(shard) if isinstance(store, Store) else None  # the others have only local shards
         return replica.engine if replica is not None and replica.is_whole else None

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import Burial, bury
 from shardforge.sql.bind.environment import Variables
@@ -14,10 +14,7 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
-from shardforge.sql.session.transaction.table_locks import TableUse
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.commands.rules import Step
+from shardforge.sql.session.plan_cache.tables_used import TableUse
 
 PLAN_WEIGHT: Final = 100
 """The end of a short statement's plan takes as long as that of so many rows."""
@@ -80,6 +77,15 @@ class Prepared:
     def parsed(self) -> Statement:
         """The statement with its whole tree, which one with lifted constants does not keep."""
         return self.statement if self.constants is None else parse(self.text)[0]
+
+
+@dataclass(slots=True)
+class Step:
+    """One of the statements that rules put in the place of another."""
+
+    prepared: Prepared
+    counts: bool = False
+    """Whether its command tag is that of the whole."""
 
 
 def release_all(statements: dict[str, Prepared]) -> None:

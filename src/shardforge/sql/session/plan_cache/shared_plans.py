@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.parse import Statement
-from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.instance import SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache import parameterize
 from shardforge.sql.session.plan_cache.prepared import Prepared
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.state import SessionState
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 """A schema, column, object, function or table does not exist."""
 
 
-def prepare_shared(session: Session, text: str, statement: Statement, declared_types: Sequence[int] = ()) -> Prepared:
+def prepare_shared(
+    session: SessionState, text: str, statement: Statement, declared_types: Sequence[int] = ()
+) -> Prepared:
     """The parsed statement of `text`, ready to run, and in the plan cache where it can be shared."""
     try:
         return _shared(session, text, statement, declared_types)
@@ -29,16 +28,22 @@ def prepare_shared(session: Session, text: str, statement: Statement, declared_t
         raise
 
 
-def _shared(session: Session, text: str, statement: Statement, declared_types: Sequence[int]) -> Prepared:
+def _shared(session: SessionState, text: str, statement: Statement, declared_types: Sequence[int]) -> Prepared:
     if session.overlay is not None or len(text) > SHARED_TEXT_MAX:
-        return session.prepare_parsed(statement, declared_types)
+        return session.runner.prepare_parsed(statement, declared_types)
     plans, where = session.instance.plans, session.where()
     if not declared_types:
         prepared = parameterize.prepare(plans, statement, where, session.catalog, session.settings, session.search_path)
         if prepared is not None:
             session.instance.telemetry.plan_cache_misses_total += 1
             return prepared
-    prepared = session.prepare_parsed(statement, declared_types)
-    if prepared.executable is not None or prepared.steps is not None or dispatch.is_plain(prepared):
+    prepared = session.runner.prepare_parsed(statement, declared_types)
+    if prepared.executable is not None or prepared.steps is not None or _is_plain(prepared):
         plans.put((text, tuple(declared_types), where), prepared)
     return prepared
+
+
+def _is_plain(prepared: Prepared) -> bool:
+    """Whether it begins or ends a transaction, and names nothing: clients send the same text again and again."""
+    statement = prepared.node.get("TransactionStmt")
+    return statement is not None and not statement.keys() & {"savepoint_name", "gid"}

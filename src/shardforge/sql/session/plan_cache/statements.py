@@ -24,8 +24,8 @@ from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.session.commands import rules
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tables_used import tables_used
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.transaction.table_locks import tables_used
 
 PLANNABLE = {
     "SelectStmt": "select",

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from shardforge.errors import QueryError
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.descriptors import Table
-    from shardforge.sql.session.session import Session
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.session.state import SessionState
 
 _REFUSED: Final = {
     "ClosePortalStmt": "CLOSE",
@@ -29,7 +27,7 @@ _WITH_HOLD: Final = 0x20
 
 
 @contextmanager
-def as_owner(session: Session, table: Table) -> Iterator[None]:
+def as_owner(session: SessionState, table: Table) -> Iterator[None]:
     """Run code as the table's owner, and undo its SETs afterwards. Raises: 42501 when it has deferred a trigger."""
     settings, deferral = session.settings, session.context().deferral
     mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length

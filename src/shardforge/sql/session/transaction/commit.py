@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.sql.catalog.tablelocks import LockOwner
-from shardforge.sql.session import temporary
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Transaction
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-
 
 DECISION_SECONDS: Final = 1.0
 """How long a commit that is cancelled has to be decided: a majority that is there needs milliseconds."""
 
 
-async def decide(session: Session, transaction: Transaction) -> None:
+async def decide(instance: Instance, transaction: Transaction) -> None:
     """Commit. Cancelled meanwhile it waits for the decision and tells it, and 40003 if there is none in time.
 
     Where another node may lead already, there is none in time: the session ends at once.
@@ -31,7 +28,7 @@ async def decide(session: Session, transaction: Transaction) -> None:
         cancelled = error
     if cancelled is None:
         return
-    if transaction.undecided and session.instance.store.coordinator.serves():
+    if transaction.undecided and instance.store.coordinator.serves():
         await _decision(transaction)
     if transaction.undecided:
         raise unknown_outcome()
@@ -50,12 +47,12 @@ async def _decision(transaction: Transaction) -> None:
         transaction.on_end = None
 
 
-async def conclude(session: Session, end: Callable[..., Awaitable[None]]) -> None:
+async def conclude(instance: Instance, end: Callable[..., Awaitable[None]]) -> None:
     """`end` a committed transaction, and wait until the other nodes have heard of new definitions.
 
     A cancellation comes too late: raised, it would say that nothing was done. Raises 40003 if the nodes take long then.
     """
-    announcements, cancelled = session.instance.announcements, False
+    announcements, cancelled = instance.announcements, False
     try:
         await end(committed=True)
         if announcements:
@@ -73,7 +70,7 @@ async def conclude(session: Session, end: Callable[..., Awaitable[None]]) -> Non
     raise unknown_outcome()
 
 
-def leave_behind(session: Session, transaction: Transaction) -> None:
+def finish_in_background(session: SessionState, transaction: Transaction, drop_temporary: Callable[[], None]) -> None:
     """Go on without knowing whether a commit succeeds: its table locks and notifications stay until it is decided.
 
     Whoever got one of the locks now would not know of an index that the commit may yet bring. When nobody can tell how
@@ -90,6 +87,6 @@ def leave_behind(session: Session, transaction: Transaction) -> None:
         if committed and publish is not None:
             publish()
         if session.ended:  # it could not know of temporary tables that this commit has brought
-            temporary.leave(session)
+            drop_temporary()
 
     transaction.on_end = ended

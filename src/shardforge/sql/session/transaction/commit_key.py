@@ -11,24 +11,21 @@ databases have keys of their own.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.keys import commit_key_record
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
+from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit_keys import Committed, KeyRecord, claim, remember
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-    from shardforge.txn.transaction import Transaction
+from shardforge.txn.transaction import Transaction
 
 COMMITTED_BEFORE = "01S00"
 """The SQLSTATE, of class "warning", of the notices; the subclass is ours."""
 
 
-async def announce(session: Session) -> None:
+async def announce(session: SessionState) -> None:
     """The key has been set: hold it, and say so if a transaction has been committed with it."""
     key = session.settings.commit_key
     if not key or session.read_only:
@@ -47,7 +44,7 @@ async def announce(session: Session) -> None:
         )
 
 
-async def committed_before(session: Session, transaction: Transaction) -> bool:
+async def committed_before(session: SessionState, transaction: Transaction) -> bool:
     """At COMMIT: whether the key's transaction is committed already, so that this one must not be.
 
     Raises: QueryError 22023 when that was another transaction.
@@ -68,23 +65,23 @@ async def committed_before(session: Session, transaction: Transaction) -> bool:
     return True
 
 
-def record(session: Session, transaction: Transaction) -> None:
+def record(session: SessionState, transaction: Transaction) -> None:
     """Let the key be committed with the transaction; one that has written nothing needs no record."""
     if session.settings.commit_key and transaction.has_written:
         remember(transaction, _place(session), KeyRecord(_tables_written(session)))
 
 
-def _place(session: Session) -> bytes:
+def _place(session: SessionState) -> bytes:
     return commit_key_record(session.database, session.user, session.settings.commit_key)
 
 
-def _tables_written(session: Session) -> tuple[int, ...]:
+def _tables_written(session: SessionState) -> tuple[int, ...]:
     """The tables whose locks say that the transaction writes to them."""
     held = session.lock_owner.held
     return tuple(sorted(t for t, modes in held.items() if modes >= 1 << TableLockMode.ROW_EXCLUSIVE))
 
 
-def _check_same(session: Session, key: str, found: Committed) -> None:
+def _check_same(session: SessionState, key: str, found: Committed) -> None:
     if set(_tables_written(session)) <= set(found.record.tables):
         return
     raise QueryError(

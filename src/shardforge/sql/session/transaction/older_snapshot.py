@@ -10,21 +10,17 @@ Source: PostgreSQL 15, pg_index.indcheckxmin; the manual, chapter 13.6 (Caveats)
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from shardforge.errors import serialization_failure, unsupported
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.snapshot import Change
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
 
 
-def adapted(session: Session, prepared: Prepared, snapshot: Timestamp) -> Prepared:
+def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
     """The statement without indexes that are newer than the snapshot; 40001 when rows of a table are."""
     catalog, readable_from = session.catalog, session.instance.catalog.readable_from
 
@@ -50,4 +46,4 @@ def adapted(session: Session, prepared: Prepared, snapshot: Timestamp) -> Prepar
             changes.append(Change("relation", catalog.database.id, table.id, changed))
     if not changes:
         return prepared
-    return session.prepare_parsed(prepared.parsed(), prepared.declared_types, catalog.with_changes(changes))
+    return session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, catalog.with_changes(changes))

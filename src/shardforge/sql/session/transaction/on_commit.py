@@ -5,8 +5,6 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (PreCommit_on_commit_act
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_qualified
@@ -15,14 +13,12 @@ from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.parse import parse
 from shardforge.sql.session import temporary
 from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit_key
 from shardforge.txn.coordinator import Transaction
 
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
-
-async def before_commit(session: Session, transaction: Transaction | None) -> bool:
+async def before_commit(session: SessionState, transaction: Transaction | None) -> bool:
     """The last work of a session's transaction; False: one with its key was committed before, and it is rolled back.
 
     Raises: 23503 and its kin; the transaction is then to be rolled back.
@@ -38,13 +34,13 @@ async def before_commit(session: Session, transaction: Transaction | None) -> bo
     return True
 
 
-async def _hold_cursors(session: Session) -> None:
+async def _hold_cursors(session: SessionState) -> None:
     for cursor in list(session.cursors.values()):
         if cursor.hold:
             await cursor.materialize()
 
 
-async def _finish(session: Session, transaction: Transaction) -> None:
+async def _finish(session: SessionState, transaction: Transaction) -> None:
     """Held cursors, deferred checks, and what ON COMMIT says."""
     session.take_back(transaction)  # for what their functions and deferred triggers run
     try:
@@ -58,7 +54,7 @@ async def _finish(session: Session, transaction: Transaction) -> None:
             await _obey(session, transaction, schema)
 
 
-async def _obey(session: Session, transaction: Transaction, schema_name: str) -> None:
+async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:
     catalog, locks = session.catalog, session.instance.catalog.locks
     schema = catalog.schema_by_name(schema_name)
     assert schema is not None, "asked only when there is one"
@@ -79,7 +75,7 @@ async def _obey(session: Session, transaction: Transaction, schema_name: str) ->
             await empty_at_commit(_LastDdl(session, transaction), table)
         else:
             # Unlike TRUNCATE, this changes no descriptor: plans stay valid from transaction to transaction.
-            prepared = session.prepare(f"DELETE FROM ONLY {name}")
+            prepared = session.runner.prepare(f"DELETE FROM ONLY {name}")
             assert prepared is not None, "a statement"
             assert prepared.executable is not None, "a DELETE is planned"
             context = session.context()
@@ -88,7 +84,7 @@ async def _obey(session: Session, transaction: Transaction, schema_name: str) ->
             await prepared.executable.run(context, ())
 
 
-def _check_references(session: Session, table: Table) -> None:
+def _check_references(session: SessionState, table: Table) -> None:
     """Raise 0A000 when a table that keeps its rows refers to this one, which loses them."""
     for oid in table.referenced_by:
         other = session.catalog.table_by_id(oid)
@@ -101,7 +97,7 @@ def _check_references(session: Session, table: Table) -> None:
             )
 
 
-async def _run_ddl(session: Session, transaction: Transaction, text: str) -> None:
+async def _run_ddl(session: SessionState, transaction: Transaction, text: str) -> None:
     """Carry out DDL in a transaction that is already ending, without telling the client."""
     notices = len(session.notices)
     transaction.begin_statement()
@@ -110,7 +106,7 @@ async def _run_ddl(session: Session, transaction: Transaction, text: str) -> Non
 
 
 class _LastDdl(SessionDdl):
-    def __init__(self, session: Session, transaction: Transaction) -> None:
+    def __init__(self, session: SessionState, transaction: Transaction) -> None:
         super().__init__(session)
         self._ending = transaction
 

@@ -7,16 +7,14 @@ Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c), ClassifyUtilityComman
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import TransactionError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.names import sql_words
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
 
 Node = dict[str, Any]
 
@@ -68,7 +66,7 @@ def refusal(command: str, hint: str = "") -> TransactionError:
     return TransactionError(f"cannot execute {command} in a read-only transaction", "25006", hint=hint)
 
 
-def admits(session: Session, table: object) -> bool:
+def admits(session: SessionState, table: object) -> bool:
     """Let the session's read-only transaction write the table, if that is a temporary one. False: it may not."""
     if session.past is not None or session.settings.as_of or not (isinstance(table, Table) and table.temporary_session):
         return False
@@ -76,7 +74,7 @@ def admits(session: Session, table: object) -> bool:
     return True
 
 
-def check_writes(session: Session, prepared: Prepared) -> None:
+def check_writes(session: SessionState, prepared: Prepared) -> None:
     """Raise 25006 for a query that changes or locks rows of other tables than temporary ones."""
     written = [use.table for use in prepared.locks if use.mode is not TableLockMode.ACCESS_SHARE]
     if not all(admits(session, session.catalog.table_by_id(table)) for table in written):

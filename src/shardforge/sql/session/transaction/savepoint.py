@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import DeferralMark
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.cursors import Cursor
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.advisory import SessionLocks
+from shardforge.sql.session.cursors import Cursor
+from shardforge.sql.session.large_objects import LargeObjects
+from shardforge.sql.session.state import SessionState
 
 
 @dataclass(slots=True)
@@ -37,8 +36,10 @@ class Savepoint:
 class Savepoints:
     """Those of one session, the oldest first. A name may be used again: it hides the older one."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState, advisory: SessionLocks, large_objects: LargeObjects) -> None:
         self._session = session
+        self._advisory = advisory
+        self._large_objects = large_objects
         self._all: list[Savepoint] = []
 
     def __bool__(self) -> bool:
@@ -61,8 +62,8 @@ class Savepoints:
                 session.overlay,
                 deferral,
                 session.channels.mark(),
-                session.advisory.mark(),
-                frozenset(session.large_objects.opened),
+                self._advisory.mark(),
+                frozenset(self._large_objects.opened),
                 dict(session.lock_owner.held),
                 tuple(session.cursors.values()),
                 session.settings.reads_only,
@@ -94,9 +95,9 @@ class Savepoints:
         del self._all[offset + 1 :]
         await run_preemptible(transaction.rollback_to, savepoint.mark)  # if it is cancelled, the block fails
         self._restore(savepoint)
-        session.large_objects.close_since(savepoint.large_objects)
+        self._large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
-        await session.advisory.rollback_to(savepoint.advisory)
+        await self._advisory.rollback_to(savepoint.advisory)
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()

@@ -6,35 +6,34 @@ ALTER SEQUENCE copies the position to a new storage. A value that the old one ga
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sequences import defined
-from shardforge.sql.catalog.tablelocks import TableLockMode
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import TableLockMode, TableLocks
+from shardforge.sql.session.process import Process
 
 
 class SequenceUse:
     """See `SequenceUser`."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, process: Process, locks: TableLocks, catalog: Callable[[], CatalogSnapshot]) -> None:
+        self._process = process
+        self._locks = locks
+        self._catalog = catalog
 
     def find(self, oid: int) -> Sequence | None:
         """See `SequenceUser`."""
-        return self._session.catalog.sequence_by_id(oid)
+        return self._catalog().sequence_by_id(oid)
 
     async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[None]]) -> None:
         """See `SequenceUser`.
 
         PostgreSQL keeps the lock. Here it is given back at once: a client of another node may have no transaction yet.
         """
-        session = self._session
-        locks, owner = session.instance.catalog.locks, session.lock_owner
+        locks, owner, settings = self._locks, self._process.lock_owner, self._process.settings
         before = owner.held.get(oid, 0)
-        await locks.acquire(owner, oid, TableLockMode.ROW_EXCLUSIVE, timeout_ms=session.settings.lock_timeout_ms)
+        await locks.acquire(owner, oid, TableLockMode.ROW_EXCLUSIVE, timeout_ms=settings.lock_timeout_ms)
         try:
             await use(defined(self, oid))
         finally:

@@ -8,20 +8,17 @@ Invariant: a statement over tables reads at a timestamp with the schema of that 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING
+from collections.abc import AsyncGenerator, Callable
 from weakref import WeakSet
 
 from shardforge.errors import ConsensusError, TransactionError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.outcome import Row
-from shardforge.sql.session.settings.values import LEVEL
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.settings.values import LEVEL, Settings
 from shardforge.txn.coordinator import Isolation, Transaction
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
-    from shardforge.txn.following import FollowerStore
+from shardforge.txn.following import FollowerStore
 
 
 class Stream:
@@ -50,16 +47,18 @@ class Stream:
 class Past:
     """How one session reads the past."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
         self.schema: CatalogSnapshot | None = None
         """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
         self._drawn: CatalogSnapshot | None = None
         self._streams: WeakSet[Stream] = WeakSet()
-        self._session = session
+        self._instance = instance
+        self._settings = settings
+        self._catalog = catalog
 
     @property
     def _follower(self) -> FollowerStore | None:
-        return self._session.instance.follower
+        return self._instance.follower
 
     @property
     def hint(self) -> str:
@@ -69,19 +68,18 @@ class Past:
         return f"This session reads on a follower. Connect without {LEVEL} to write."
 
     def _age_us_max(self) -> int | None:
-        if self._session.settings.show(LEVEL) == "eventual":
+        if self._settings.show(LEVEL) == "eventual":
             return None
-        return self._session.instance.config.replication.max_staleness_ms * 1000
+        return self._instance.config.replication.max_staleness_ms * 1000
 
     # ---- statements ------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def look(self, transaction: Transaction | None) -> None:
         """A statement comes: the catalog that it is bound to is the newest that can be read."""
         follower = self._follower
         if follower is not None:
             follower.wanted()
             follower.advance()
-            transaction = self._session.open_transaction
             if transaction is None or not self._keeps(transaction):
                 self.schema = None
 
@@ -111,8 +109,8 @@ class Past:
             self._check_standby()
 
     def _check_standby(self) -> None:
-        instance = self._session.instance
-        level, age_us_max = self._session.settings.show(LEVEL), self._age_us_max()
+        instance = self._instance
+        level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
         age_us = instance.clock.monotonic_ns() // 1000 - instance.standby_us
         if level == "strong" or (age_us_max is not None and age_us > age_us_max):
             raise ConsensusError(
@@ -126,9 +124,11 @@ class Past:
         follower = self._follower
         if follower is None or not follower.ready(self._age_us_max()):
             return False
-        return prepared.catalog_version == self._session.catalog.version
+        return prepared.catalog_version == self._catalog().version
 
-    async def begin_statement(self, transaction: Transaction, prepared: Prepared) -> Prepared:
+    async def begin_statement(
+        self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
+    ) -> Prepared:
         """Draw what the statement reads at, which is bound again if the catalog of that time is another.
 
         Raises ConsensusError 57P03 when there is nothing that it accepts.
@@ -138,17 +138,16 @@ class Past:
             return prepared
         if not prepared.locks:
             return prepared
-        session = self._session
         if self._keeps(transaction):
             self.schema = self._drawn
-            return session.refreshed(prepared)
+            return refreshed(prepared)
         transaction.begin_statement()
         self.schema = None
         await self._wait(self._follower)
         # Nothing is awaited from here on that has to wait: timestamp and catalog are of one moment.
-        prepared = session.refreshed(prepared)
+        prepared = refreshed(prepared)
         await transaction.read_timestamp()
-        self._drawn = session.catalog
+        self._drawn = self._catalog()
         if transaction.isolation is not Isolation.READ_COMMITTED:
             self.schema = self._drawn
         return prepared

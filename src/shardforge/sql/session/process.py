@@ -1,0 +1,67 @@
+"""A session as the node and other sessions see it: for pg_stat_activity, pg_locks and cancel requests.
+
+Source: PostgreSQL 15, PGPROC (src/include/storage/proc.h) and PgBackendStatus (src/include/utils/backend_status.h).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.session.settings.values import Settings
+from shardforge.txn.coordinator import Transaction
+
+UNIX_EPOCH_TO_2000_US: Final = 946_684_800_000_000
+"""A session's times count from 1970, and SQL's timestamps from 2000."""
+
+
+class AdvisoryHold:
+    """One session's hold on one advisory lock: for each mode, how often, and whether its transaction has it."""
+
+    __slots__ = ("counts", "transactional")
+
+    def __init__(self) -> None:
+        self.counts = {True: 0, False: 0}
+        self.transactional: set[bool] = set()
+
+    def holds(self, *, shared: bool) -> bool:
+        """Whether the lock is held in this way at all."""
+        return self.counts[shared] > 0 or shared in self.transactional
+
+
+class Process:
+    """The identity of a session, its present activity, and its locks."""
+
+    def __init__(
+        self, process_id: int, user: str, database: str, secret: bytes, client: str, settings: Settings, now_us: int
+    ) -> None:
+        self.process_id = process_id
+        self.user, self.database = user, database
+        self.secret, self.client = secret, client
+        self.settings = settings
+        self.status, self.state, self.query = "I", "idle", ""
+        self.started_us = self.state_us = now_us
+        self.statement_us = self.transaction_us = now_us
+        self.lock_owner = LockOwner(process_id)
+        """The transaction's table locks."""
+        self.advisory_holds: dict[bytes, AdvisoryHold] = {}
+        """The advisory locks, by their keys in the lock table. Only `SessionLocks` changes them."""
+        self.overlay: CatalogSnapshot | None = None
+        """The catalog as this transaction's own DDL has made it."""
+        self._transaction: Transaction | None = None
+
+    @property
+    def in_block(self) -> bool:
+        """Whether BEGIN has been given (and the block has not ended)."""
+        return self.status != "I"
+
+    @property
+    def open_transaction(self) -> Transaction | None:
+        """The transaction, if one is under way."""
+        return self._transaction
+
+    def advisory_modes(self, key: bytes) -> list[bool]:
+        """The ways in which an advisory lock is held: shared (True), exclusively, or both."""
+        hold = self.advisory_holds.get(key)
+        return [shared for shared in (True, False) if hold is not None and hold.holds(shared=shared)]

@@ -1,0 +1,30 @@
+"""The calls from a command back into its session: EXPLAIN, COPY, DECLARE and others run statements of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from shardforge.sql.bind.environment import Variables
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import Statement
+from shardforge.sql.session.outcome import Outcome, Row
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.txn.coordinator import Transaction
+
+
+class Runner(Protocol):
+    """Prepares and runs a statement inside another one. `Session` is the implementation, and documents each call."""
+
+    def prepare(self, text: str) -> Prepared | None: ...
+    def prepare_parsed(
+        self,
+        statement: Statement,
+        declared_types: Sequence[int] = (),
+        catalog: CatalogSnapshot | None = None,
+        variables: Variables | None = None,
+    ) -> Prepared: ...
+    async def made_ready(self, prepared: Prepared, transaction: Transaction) -> Prepared: ...
+    async def run(self, prepared: Prepared, params: Sequence[Any] = (), wanted: int = 0) -> Outcome: ...
+    async def fetch_all(self, outcome: Outcome) -> tuple[list[Row], str]: ...
+    async def commit(self) -> bool: ...

@@ -1,0 +1,269 @@
+"""The state of a session: its settings, its view of the catalog, its open transaction, its statements and cursors.
+
+`Session` adds to `SessionState` the running of statements and the end of transactions. The modules that it calls take
+a `SessionState` where they need more than a few plain arguments. They call back only through `SessionState.runner`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from shardforge.errors import DatabaseError, QueryError, TransactionError
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.reshaping import ReshapedError
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.draws import Draws
+from shardforge.sql.routines.calls import Routines
+from shardforge.sql.session.channels import SessionChannels
+from shardforge.sql.session.cursors import Cursor
+from shardforge.sql.session.gaps import GapNotices
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.names import Names, names_of
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
+from shardforge.sql.session.runner import Runner
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.transaction import as_of
+from shardforge.sql.session.transaction.sequence_use import SequenceUse
+from shardforge.sql.session.transaction.stale_reads import Past
+from shardforge.txn.coordinator import Coordinator, Transaction
+
+
+class SessionGateway(Protocol):
+    """The node that the client is connected to, where another node holds its session.
+
+    It keeps the client's prepared statements, and replays the client's transaction when this node is lost.
+    """
+
+    async def permit(self, transaction: Transaction) -> None:
+        """Return when the transaction may commit. Until then the gateway may replay it without asking anybody."""
+        ...
+
+    def forget(self, name: str | None) -> bool:
+        """A statement is deallocated; None: all are. Whether the gateway has one of that name."""
+        ...
+
+
+class SessionState(Process):
+    """The data of one session, and the lookups on it. It begins a transaction, but neither runs nor ends anything."""
+
+    runner: Runner
+    routines: Routines
+    """Both run statements, so `Session` sets them."""
+
+    def __init__(
+        self,
+        instance: Instance,
+        process_id: int,
+        user: str,
+        database: str,
+        secret: bytes,
+        client: str,
+        settings: Settings,
+    ) -> None:
+        super().__init__(process_id, user, database, secret, client, settings, instance.clock.wall_us())
+        self.instance = instance
+        self.coordinator: Coordinator = instance.store.coordinator
+        self.numbers: SequenceStore = instance.catalog.sequences
+        self.leader_process_id = process_id
+        """Names the temporary schema. A client keeps its first number, whichever a later leader gives its session."""
+        self.prepared: dict[str, Prepared] = {}
+        self.cursors: dict[str, Cursor] = {}
+        self.notices: list[tuple[str, DatabaseError]] = []
+        self.numbered_us = 0
+        """When the last transaction began that was asked for its number."""
+        self.client_node: SessionGateway | None = None
+        self.draws = Draws()
+        self._modes = settings.modes
+        """The settings that the transaction began with."""
+        self._context: ExecContext | None = None
+        self._catalog_functions: CatalogFunctions | None = None
+        self._functions_for: Names | None = None
+        self._known_names: Names | None = None
+        self.past = Past(instance, settings, self._current_catalog) if instance.reads_past else None
+        """Its stale reads, on a node that does not serve."""
+        self.sequences = SequenceState(
+            settings, self.draws, SequenceUse(self, instance.catalog.locks, self._current_catalog)
+        )
+        self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
+        self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
+        settings.catalog_now = self.catalog_functions
+        settings.follows = instance.follower is not None
+
+    # ------------------------------------------------------------ catalog
+
+    @property
+    def catalog(self) -> CatalogSnapshot:
+        """The catalog that statements are bound to now."""
+        if self.past is not None and self.past.schema is not None:
+            return self.past.schema
+        if self.overlay is not None:
+            self.overlay = self.instance.catalog.refresh(self.overlay)
+            return self.overlay
+        return self.instance.catalog.current(self.database)
+
+    @property
+    def search_path(self) -> tuple[str, ...]:
+        """search_path as it is searched."""
+        return self.names().path
+
+    @property
+    def access(self) -> Access | None:
+        """What limits the current user; None: nothing does."""
+        return self.names().access
+
+    def names(self) -> Names:
+        """What names are looked up in now; the same object as long as that is the same."""
+        catalog, known = self.catalog, self._known_names
+        if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
+            known = self._known_names = names_of(catalog, self.settings, self.leader_process_id)
+        return known
+
+    def where(self) -> tuple[object, ...]:
+        """What the meaning of a text depends on, for the keys of cached plans."""
+        return (self.database, self.search_path, self.catalog.version, self.settings.binding)
+
+    def is_fresh(self, prepared: Prepared) -> bool:
+        """Whether neither the catalog nor the settings have changed that a statement was bound to."""
+        return prepared.catalog_version == self.names().version and prepared.binding == self.settings.binding
+
+    def refreshed(self, prepared: Prepared) -> Prepared:
+        """`prepared`, made again when the catalog or the settings it was bound to have changed since.
+
+        Raises ReshapedError when its result columns are no longer the same.
+        """
+        if (prepared.executable is None and prepared.steps is None) or self.is_fresh(prepared):
+            return prepared
+        again = self.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
+        if again.shape != prepared.shape:
+            raise ReshapedError(prepared, again)
+        return again
+
+    def _current_catalog(self) -> CatalogSnapshot:
+        return self.catalog
+
+    # ------------------------------------------------------------ contexts
+
+    @property
+    def runs_python(self) -> bool:
+        """Whether functions in Python run here."""
+        return self.instance.config.sql.python_functions
+
+    @property
+    def ended(self) -> bool:
+        """Whether its client has gone."""
+        return self.instance.sessions.get(self.process_id) is not self
+
+    def notice(self, severity: str, sqlstate: str, message: str, **fields: Any) -> None:
+        """Queue a notice for the client; `fields` are those of an error."""
+        self.notices.append((severity, QueryError(message, sqlstate, **fields)))
+
+    def context(self, names: Names | None = None) -> ExecContext:
+        """What a statement runs with; made once a session and brought up to date for each statement."""
+        context = self._context
+        if context is None:
+            evaluation = EvalContext(
+                settings=self.settings,
+                session=self.runner,
+                clock=self.instance.clock,
+                random=self.instance.random,
+                draws=self.draws,
+            )
+            context = self._context = ExecContext(
+                session=self.runner,
+                coordinator=self.coordinator,
+                eval=evaluation,
+                row_numbers=self.numbers,
+                work_memory=self.instance.config.sql.work_memory,
+            )
+        settings, known = self.settings, context.eval
+        context.large = self.instance.columnar if settings.columnar else None
+        known.transaction_us = settings.transaction_us = self.transaction_us - UNIX_EPOCH_TO_2000_US
+        known.statement_us = self.statement_us - UNIX_EPOCH_TO_2000_US
+        known.catalog = self.catalog_functions(names)
+        return context
+
+    def context_for(self, prepared: Prepared) -> ExecContext:
+        """What this statement runs with. Raises: 42501 unless the current user may run it."""
+        names = self.names()
+        if names.access is not None:
+            names.access.check(prepared.needs)
+        return self.context(names)
+
+    def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:
+        """The catalog as SQL functions ask it; made again when the catalog or the search path has changed."""
+        names, known = names or self.names(), self._catalog_functions
+        if known is None or self._functions_for is not names:
+            self._functions_for = names
+            if known is None or known.snapshot is not names.catalog or known.search_path != names.path:
+                known = CatalogFunctions(names.catalog, names.path, self.settings, (self.numbers, self.sequences))
+                self._catalog_functions = known
+            known.access = names.access
+        return known
+
+    # ------------------------------------------------------------ transaction
+
+    @property
+    def read_only(self) -> bool:
+        """Whether the transaction may not write, by its own choice or because this node cannot."""
+        return self.settings.reads_only or self.past is not None
+
+    def adopt_transaction_defaults(self) -> None:
+        """Outside a block, the next transaction has the session's defaults; an implicit one keeps its modes."""
+        if self.status == "I" and self._transaction is None:
+            self.settings.adopt_transaction_defaults(reads_only=self.past is not None)
+
+    def transaction(self) -> Transaction:
+        """The transaction of the current statement, begun when there is none."""
+        if self._transaction is None:
+            self._transaction = self._begin()
+        elif self.settings.modes != self._modes:
+            raise TransactionError(f"the isolation level and {as_of.NAME} must be set before any query", "25001")
+        return self._transaction
+
+    def take_back(self, transaction: Transaction | None) -> None:
+        """Statements run in this transaction again, which is about to commit; None: that is over."""
+        self._transaction = transaction
+
+    def _begin(self) -> Transaction:
+        settings, coordinator = self.settings, self.coordinator
+        self._modes = settings.modes
+        if settings.as_of:
+            transaction = coordinator.begin_past(
+                as_of.begin_of_past(settings, self.statement_us, serves=not self.instance.reads_past)
+            )
+        else:
+            transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
+        transaction.lock_timeout_ms = settings.lock_timeout_ms
+        if settings.skip_damaged:
+            self._gaps.pass_over(transaction)
+        self.lock_owner.transaction = transaction.id
+        return transaction
+
+    def begin_block(self) -> None:
+        """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
+        if self._transaction is None:
+            self.transaction_us = self.draws.began_us or self.statement_us
+        self.status = "T"
+
+    @property
+    def commits_plainly(self) -> bool:
+        """Whether COMMIT only hands over the writes: no check, cursor, temporary table, key or DDL comes before."""
+        if self.cursors or self.overlay is not None or self.settings.commit_key or self.names().temporary:
+            return False
+        return self._context is None or not self._context.deferral
+
+    @property
+    def settled(self) -> bool:
+        """Whether there is no implicit transaction to commit: none at all, or a block."""
+        return self.status != "I" or (self._transaction is None and self.overlay is None and not self.settings.mark())
+
+    def _begin_for_channels(self, command: str) -> None:
+        """LISTEN, UNLISTEN and NOTIFY take effect at a commit, so they need a transaction, also without BEGIN."""
+        if self.past is not None:
+            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.past.hint)
+        self.transaction()
