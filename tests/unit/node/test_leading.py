@@ -11,6 +11,7 @@ import pytest
 from shardforge.node import leadership
 from shardforge.node.leadership import Leading
 from shardforge.shard.host import Host
+from tests.peers import until
 
 
 class Leadership:
@@ -21,6 +22,7 @@ class Leadership:
         self.replaying = False
         self.meta_leads = False
         self.leader_term = 0
+        self.draws = 0
         self._listener: Callable[[Any], None] = lambda _replica: None
 
     def listen(self, listener: Callable[[Any], None]) -> None:
@@ -37,7 +39,8 @@ class Leadership:
         return None
 
     def draw_leaderships(self) -> None:
-        """Nobody else has them."""
+        """Count the attempt: nobody else has them."""
+        self.draws += 1
 
     def become(self, *, leader: bool) -> None:
         self.leads_voting = self.meta_leads = leader
@@ -151,7 +154,7 @@ async def test_a_serving_term_begins_when_every_log_is_replayed_that_nobody_else
     serving_terms.host.replaying = True
     serving_terms.host.become(leader=True)
     serving_terms.host.leads_voting = False
-    await asyncio.sleep(0.05)
+    await until(lambda: serving_terms.host.draws >= 5 or bool(serving_terms.made))
     assert not serving_terms.made
     serving_terms.host.replaying = False
     async with asyncio.timeout(10):

@@ -9,6 +9,7 @@ import random
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -54,6 +55,7 @@ from shardforge.txn.store import open_store, start_store
 from shardforge.txn.timestamps import TimestampOracle
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.peers import until
 
 A, B = b"h\x00\x00a", b"h\x00\x3fb"
 ONE = [NodeId(1)]
@@ -287,6 +289,7 @@ def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path,
     assert asyncio.run(run()) is much
 
 
+@pytest.mark.interpreted
 async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp_path):
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
@@ -296,9 +299,11 @@ async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp
     engine._database.set_options({**triggers, "level0_stop_writes_trigger": "1"})
     engine.flush()
     assert engine.write_rate() == 0
-    commit = asyncio.create_task(write(store, {A: b"after"}))
-    done, _ = await asyncio.wait([commit], timeout=0.2)
-    assert not done, "a write would have held this loop as well"
+    room = store.router.shard_of(A).replica.room
+    with patch.object(room, "wait", wraps=room.wait) as waiting_for_room:
+        commit = asyncio.create_task(write(store, {A: b"after"}))
+        await until(lambda: commit.done() or waiting_for_room.called)
+    assert not commit.done(), "a write would have held this loop as well"
     assert await store.coordinator.read_latest(B) is None
     engine._database.set_options({"level0_slowdown_writes_trigger": "20", "level0_stop_writes_trigger": "36"})
     await commit

@@ -31,6 +31,7 @@ from shardforge.txn.shards.split import participant_of, split
 from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.peers import until
 
 RC, _, SER = Isolation
 LOW, CUT, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
@@ -233,7 +234,7 @@ async def test_commits_wait_at_the_fence_and_a_split_for_the_commits_before_it(s
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
     with store.coordinator.fences.around(Span(b"h", b"i")):
         late = asyncio.create_task(_put(store, (HIGH, b"3")))
-        await asyncio.sleep(0.01)
+        await until(lambda: late.done() or bool(store.coordinator.fences._waiters))
         assert not late.done()
         other = asyncio.create_task(_put(store, (b"r" + HIGH, b"free")))
         await other

@@ -12,6 +12,7 @@ from shardforge.ids import TxnId
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
+from tests.locks import until_blocked
 
 M = TableLockMode
 T = 1
@@ -154,7 +155,7 @@ async def test_a_cycle_over_a_row_and_a_table_is_found(*, row_first: bool):
         if not row_first:
             first, second = second, first
         waiting = asyncio.create_task(run(*first))
-        await asyncio.sleep(0.01)
+        await until_blocked(first[0], waiting)
         results = await asyncio.wait_for(
             asyncio.gather(_settled(run(*second), second[0]), _settled(waiting, first[0])), 5
         )
@@ -179,8 +180,7 @@ async def test_a_statement_sees_the_table_as_the_ddl_it_waited_for_left_it():
         await run(one, "BEGIN")
         await run(one, "ALTER TABLE t ADD COLUMN b int DEFAULT 7")
         waiting = asyncio.create_task(run(two, "INSERT INTO t (a) VALUES (1)"))
-        await asyncio.sleep(0.01)
-        assert not waiting.done()
+        await until_blocked(two, waiting)
         await run(one, "COMMIT")
         await waiting
         assert await run(two, "SELECT a, b FROM t") == [(1, 7)]

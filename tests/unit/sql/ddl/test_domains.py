@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
+from tests.locks import until_blocked
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
 
@@ -36,8 +37,7 @@ async def test_a_new_rule_waits_for_writers_and_sees_their_rows(one: Session, tw
     await run(two, "BEGIN")
     await run(two, "INSERT INTO t VALUES (1, 70)")
     altering = asyncio.create_task(failure(one, "ALTER DOMAIN small ADD CHECK (value < 60)"))
-    await asyncio.sleep(0.01)
-    assert not altering.done()
+    await until_blocked(one, altering)
     await run(two, "COMMIT")
     assert (await altering).sqlstate == "23514"
 
@@ -48,8 +48,7 @@ async def test_a_domain_is_not_dropped_under_a_table_that_is_being_made(one: Ses
     await run(two, "BEGIN")
     await run(two, "CREATE TABLE u (a other)")
     dropping = asyncio.create_task(failure(one, "DROP DOMAIN other"))
-    await asyncio.sleep(0.01)
-    assert not dropping.done()
+    await until_blocked(one, dropping)
     await run(two, "COMMIT")
     assert (await dropping).sqlstate == "2BP01"
 

@@ -12,6 +12,7 @@ from shardforge.sql.session.session import Session
 from shardforge.storedtypes import ENUM_OIDS
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, run_text, running_node, session_of
+from tests.locks import until_blocked
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
 LABELS = "SELECT unnest(enum_range(NULL::mood))::text"
@@ -30,9 +31,7 @@ def play(scenario: Scenario) -> None:
 
 async def waiting(session: Session, sql: str) -> asyncio.Task[list[tuple[object, ...]]]:
     task = asyncio.create_task(run(session, sql))
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert not task.done()
+    await until_blocked(session, task)
     return task
 
 

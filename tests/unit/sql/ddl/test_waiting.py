@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from tests.inprocess import run, running_node, session_of
+from tests.locks import until_blocked
 from tests.peers import until
 
 SCHEMA = (
@@ -36,8 +37,7 @@ async def each_of(session, *statements):
 
 async def waiting(session, statement):
     task = asyncio.create_task(run(session, statement))
-    await until(lambda: session.lock_owner.waiting_for is not None or task.done())
-    assert not task.done()
+    await until_blocked(session, task)
     return task
 
 

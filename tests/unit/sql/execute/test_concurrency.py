@@ -11,6 +11,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
+from tests.locks import until_blocked
 from tests.peers import until
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
@@ -29,13 +30,6 @@ def play(scenario: Scenario, *setup: str) -> None:
     asyncio.run(main())
 
 
-async def waits(task: asyncio.Task[object]) -> None:
-    """Let a statement run until it cannot go on."""
-    for _ in range(20):
-        await asyncio.sleep(0)
-    assert not task.done()
-
-
 ACCOUNTS = (
     "create table acc (id int primary key, grp int, v int)",
     "insert into acc select g, g % 2, 0 from generate_series(1, 6) g",
@@ -48,7 +42,7 @@ async def test_an_update_that_waited_sees_the_row_as_it_is_now(a: Session, b: Se
     await run(a, "begin")
     await run(a, "update acc set v = v + 1 where id = 1")
     waiting = asyncio.create_task(run(b, f"update acc set v = v + 1 where {condition} returning id, v"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     rows = dict(await waiting)
     expected = {"id = 1": {1: 2}, "grp = 1": {1: 2, 3: 1, 5: 1}}
@@ -60,7 +54,7 @@ async def test_a_delete_that_waited_does_not_find_what_is_gone(a: Session, b: Se
     await run(a, "begin")
     await run(a, "delete from acc where id = 1")
     waiting = asyncio.create_task(run(b, "update acc set v = 9 where grp = 1 returning id"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     assert sorted(await waiting) == [(3,), (5,)]
 
@@ -92,7 +86,7 @@ async def test_for_update_that_waited_returns_the_new_row(a: Session, b: Session
     await run(a, "begin")
     await run(a, "update acc set v = 7 where id = 1")
     waiting = asyncio.create_task(run(b, "select v from acc where grp = 1 and id < 3 for update"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     assert await waiting == [(7,)]
 
@@ -102,7 +96,7 @@ async def test_two_inserts_of_one_key_leave_one_row(a: Session, b: Session) -> N
     await run(a, "begin")
     await run(a, "insert into acc values (10, 0, 1)")
     waiting = asyncio.create_task(run(b, "insert into acc values (10, 0, 2)"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -115,7 +109,7 @@ async def test_an_upsert_that_waited_updates_the_row_that_came_first(a: Session,
     await run(a, "insert into acc values (10, 0, 1)")
     upsert = "insert into acc values (10, 0, 5) on conflict (id) do update set v = acc.v + excluded.v returning v"
     waiting = asyncio.create_task(run(b, upsert))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     assert await waiting == [(6,)]
 
@@ -146,7 +140,7 @@ async def test_do_nothing_keeps_no_row_from_others_that_was_there(a: Session, b:
     await run(a, "insert into acc select g, 0, 1 from generate_series(1, 7) g on conflict do nothing")
     await run(b, "update acc set v = 8 where id = 3")
     waiting = asyncio.create_task(run(b, "insert into acc values (7, 0, 3) returning v"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "rollback to s")
     assert await waiting == [(3,)]
     await run(a, "commit")
@@ -159,7 +153,7 @@ async def test_do_nothing_waits_for_who_may_delete_the_row(a: Session, b: Sessio
     await run(a, "begin")
     await run(a, "delete from acc where id = 1")
     waiting = asyncio.create_task(run(b, "insert into acc values (1, 0, 9) on conflict do nothing returning v"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, end)
     assert await waiting == ([(9,)] if end == "commit" else [])
 
@@ -186,7 +180,7 @@ async def test_a_row_that_leaves_its_partition_is_locked_as_one_that_is_deleted(
     await run(a, "begin")
     await run(a, "update p set id = 2")
     waiting = asyncio.create_task(run(b, "select v from p where id = 1 for key share"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     assert await waiting == []
 
@@ -198,7 +192,7 @@ async def test_a_unique_value_given_up_by_an_open_transaction_is_waited_for(a: S
     await run(a, "begin")
     await run(a, "update u set n = 'y' where id = 1")
     waiting = asyncio.create_task(run(b, "insert into u values (2, 'x') returning n"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     assert await waiting == [("x",)]
 
@@ -220,7 +214,7 @@ async def test_a_parent_is_not_deleted_under_a_child_that_is_being_inserted(
     await run(a, "begin")
     await run(a, "insert into child values (1, 1)")
     waiting = asyncio.create_task(run(b, "delete from parent where id = 1"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -232,7 +226,7 @@ async def test_a_child_is_not_inserted_under_a_parent_that_is_being_deleted(a: S
     await run(a, "begin")
     await run(a, "delete from parent where id = 1")
     waiting = asyncio.create_task(run(b, "insert into child values (1, 1)"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -322,7 +316,7 @@ async def test_a_deferred_key_that_is_given_up_is_waited_for(a: Session, b: Sess
     await run(a, "delete from queue")
     await run(a, "set constraints all immediate")
     waiting = asyncio.create_task(run(b, "insert into queue values (2, 7)"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     await waiting
     assert await run(a, "select id from queue") == [(2,)]
@@ -343,7 +337,7 @@ async def test_of_two_bookings_that_overlap_one_is_refused(a: Session, b: Sessio
     await run(a, "insert into booking values (1, '[1,5)')")
     await run(b, "insert into booking values (2, '[1,5)')")
     waiting = asyncio.create_task(run(b, "insert into booking values (1, '[4,8)')"))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -360,7 +354,7 @@ async def test_a_booking_is_skipped_when_the_one_that_it_waited_for_stays(a: Ses
     waiting = asyncio.create_task(
         run(b, "insert into booking values (1, '[4,8)'), (1, '[5,9)'), (1, '[9,12)') on conflict do nothing")
     )
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, end)
     await waiting
     kept = {"commit": ["[1,5)", "[5,9)", "[9,12)"], "rollback": ["[4,8)", "[9,12)"]}[end]
@@ -375,7 +369,7 @@ async def test_a_merge_that_waited_sees_the_rows_as_they_are_now(a: Session, b: 
     merge = """merge into acc using (values (1), (2), (3)) s(k) on id = k
                when matched then update set v = v + 1 when not matched then insert values (k, 9, 9)"""
     waiting = asyncio.create_task(run(b, merge))
-    await waits(waiting)
+    await until_blocked(b, waiting)
     await run(a, "commit")
     await waiting
     assert await run(b, "select id, v from acc where id <= 3 order by id") == [(1, 6), (2, 9), (3, 1)]

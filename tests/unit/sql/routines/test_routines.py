@@ -13,6 +13,7 @@ from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import Test, given_by
 from tests.inprocess import failure, run, run_text, running_node, session_of
+from tests.locks import until_blocked
 from tests.paths import ROOT
 
 GOLDEN = ROOT / "tests" / "golden" / "routines"
@@ -111,11 +112,12 @@ async def test_a_stable_function_sees_what_its_statement_sees_and_a_volatile_one
         await run(
             one, f"create function {kind}_count() returns bigint language sql {kind} as 'select count(*) from seen'"
         )
+    await run(other, "select pg_advisory_lock(1)")
     counting = asyncio.create_task(
-        run(one, "select stable_count(), pg_sleep(0.05), stable_count(), volatile_count() from seen")
+        run(one, "select stable_count(), pg_advisory_lock(1), stable_count(), volatile_count() from seen")
     )
-    await asyncio.sleep(0.01)
-    await run(other, "insert into seen values (2)")
+    await until_blocked(one, counting)
+    await prepare(other, "insert into seen values (2)", "select pg_advisory_unlock(1)")
     assert await counting == [(1, "", 1, 2)]
 
 

@@ -14,6 +14,7 @@ from shardforge.sql.session import advisory
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
+from tests.locks import until_blocked
 from tests.peers import run as run_on
 from tests.peers import until
 
@@ -41,10 +42,7 @@ def play(scenario: Scenario) -> None:
 async def begin_waiting(session: Session, sql: str) -> asyncio.Task[object]:
     """A statement that waits for a lock."""
     task: asyncio.Task[object] = asyncio.create_task(run(session, sql))
-    waits = session.instance.store.coordinator.waits
-    before = len(waits)
-    await until(lambda: len(waits) > before or session.lock_owner.waiting_for is not None)
-    assert not task.done()
+    await until_blocked(session, task)
     return task
 
 

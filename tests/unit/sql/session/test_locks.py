@@ -14,6 +14,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types.values import Array
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
+from tests.locks import until_blocked
 
 Scenario = Callable[[Node, Session, Session, Session], Awaitable[None]]
 LOCKS = "SELECT relation::regclass::text, pid, mode, granted FROM pg_locks WHERE locktype = 'tuple' ORDER BY 1, 4, 2"
@@ -35,9 +36,7 @@ def play(scenario: Scenario) -> None:
 
 async def begin_waiting(session: Session, sql: str) -> asyncio.Task[object]:
     task: asyncio.Task[object] = asyncio.create_task(run(session, sql))
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert not task.done()
+    await until_blocked(session, task)
     return task
 
 

@@ -10,6 +10,7 @@ import pytest
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
+from tests.locks import until_blocked
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
 
@@ -33,13 +34,6 @@ def play(scenario: Scenario, *setup: str) -> None:
             await scenario(first, second)
 
     asyncio.run(main())
-
-
-async def waits(task: asyncio.Task[object]) -> None:
-    """Let a statement run until it cannot go on."""
-    for _ in range(20):
-        await asyncio.sleep(0)
-    assert not task.done()
 
 
 async def begin(session: Session, level: str, sql: str = "select * from other") -> None:
@@ -209,7 +203,7 @@ async def test_whatever_changes_rows_keeps_an_index_from_being_made_meanwhile(
         copy_in = None
         await run(writer, use)
     making = asyncio.create_task(run(ddl, CREATE))
-    await waits(making)
+    await until_blocked(ddl, making)
     if copy_in is not None:
         await copy_in.feed(b"3000\t2\t0\n")
         await copy_in.finish()
