@@ -1,9 +1,8 @@
-"""Syntax to meaning: names, types, casts and operators resolved by PostgreSQL's rules.
+"""The binder: it resolves the names, types, casts and operators of a parse tree by PostgreSQL's rules.
 
-    parse tree --bind_statement--> bound tree (`tree`), over a catalog snapshot
-
-The binder reads the catalog and the functions' registry, and executes nothing but the input functions of literals.
-Unsupported constructs are refused here (0A000), so that what is bound can be run.
+`bind_statement` takes a parse tree and a `BindEnvironment`, and returns a bound tree (`tree`) for the planner.
+The binder reads one catalog snapshot and the function registry. It executes nothing but the input functions of
+literals. It refuses unsupported constructs with 0A000, so every bound statement can be run.
 """
 
 from __future__ import annotations

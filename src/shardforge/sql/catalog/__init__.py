@@ -1,5 +1,9 @@
-"""Tables, indexes, views, types and roles as the database knows them.
+"""The catalog: the definitions of tables, indexes, views, types, routines and roles.
 
-`descriptors` says what each of them is, `snapshot` holds all of one moment, `store` keeps them in the meta shard and
-tells everybody of changes. `keyspace` says where the rows and index entries of a table lie among all keys.
+Each object has an immutable descriptor (`descriptors`), stored as a row of the meta shard. DDL writes new descriptors
+in its own transaction, so they commit or roll back with the data. After the commit, `store` publishes a new `snapshot`.
+
+A statement reads one snapshot from start to end. Two snapshots with different contents never share a version within a
+process, so plans can be cached by it. Table locks (`tablelocks`) keep DDL apart from a table's users. `keyspace` maps
+rows and index entries to keys.
 """

@@ -1,11 +1,11 @@
 """PostgreSQL 15's own pg_type, pg_proc, pg_operator, pg_cast, pg_aggregate and operator families, as typed rows.
 
-Those of its extensions are here as well, under oids that are theirs everywhere (`EXTENSION_OIDS`). Who looks up by name
-says which of them count; by oid everything is found.
+The rows of extensions are here too, under fixed oids (`EXTENSION_OIDS`). A look-up by name is told which extensions
+count, and a look-up by oid finds every row.
 
-The TSV files beside this module were written by `export.sql` and `export_extensions.py`. They are read once, when first
-asked for; rows become tuples only when they are looked up, so that a process that binds ten functions parses ten rows.
-Fields carry PostgreSQL's column names. The data says what exists there, not what is implemented here.
+`export.sql` and `export_extensions` wrote the TSV files beside this module. Each file is read on first use, and a row
+is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what exists in PostgreSQL,
+not what is implemented here.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
-"""Definitions as the catalog stores them and as people read them.
+"""Conversion between definitions and their SQL text, both as the catalog stores it and as users read it.
 
-expressions   a stored expression as a bound tree, and the columns that it uses
-ruleutils     a bound expression as the text that is stored
-shown         names and stored text under a session's search path
-definitions   constraints, indexes and defaults as `pg_get_constraintdef` and its kin show them
-printer       views, rules, policies and bodies of routines as `pg_get_viewdef` and its kin show them
-chosen_names  names for indexes and constraints that were given none
+Descriptors keep expressions as text. `ruleutils` writes that text with every cast spelled out, so binding it again
+(`expressions`) gives the same meaning under any search path. `shown`, `definitions` and `printer` turn stored text into
+the output of pg_get_constraintdef, pg_get_viewdef and similar functions. `rules` applies rewrite rules to parse trees.
 """
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog

@@ -1,1 +1,6 @@
-"""SQL types: their values in Python, and how values are read, written, ordered and cut to length."""
+"""SQL types: their Python values, and the codecs that read, write and order those values.
+
+Callers ask `registry` for a type's codec by oid. A type module declares its codecs in a tuple `CODECS` (see `base`),
+and the registry imports it on first use. Values are immutable. A type that PostgreSQL has and that lacks a codec here
+can be named, but reading, writing or storing it raises 0A000.
+"""

@@ -1,6 +1,8 @@
-"""pg_catalog and information_schema: one module per group of related catalog tables.
+"""The tables of pg_catalog and information_schema, computed when they are read.
 
-A new catalog table: its columns in `data/relations.tsv`, its rows in a module here, the module in `_MODULES`.
+They store nothing: a function marked `@rows_of` builds a table's rows from the catalog snapshot and the node's state.
+To add a table, list its columns in `data/relations.tsv`, write that function in a module here, and name the module in
+`_MODULES`.
 """
 
 from __future__ import annotations

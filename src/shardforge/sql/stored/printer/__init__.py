@@ -1,13 +1,8 @@
-"""Views, rules, policies and bodies of routines in PostgreSQL's own text: what pg_get_viewdef and its kin show.
+"""Prints views, rules, policies and routine bodies as PostgreSQL does, for pg_get_viewdef and similar functions.
 
-The stored text is parsed and bound. The printer follows the parse tree, and takes from the binder what each node means
+The stored text is parsed and bound. The printer follows the parse tree, and takes each node's meaning from the binder
 (`bind.meanings`): types, implicit casts, functions, and the FROM item of each column. So the printed text means the
-same under the reader's search path.
-
-    state.py        dispatch, casts, parentheses, lines     terms.py           precedence
-    scalars.py      constants, columns, CASE, ARRAY, ROW    comparisons.py     operators, IN, subqueries
-    selects.py      queries and FROM                        function_calls.py  functions, aggregates, windows
-    changes.py      INSERT, UPDATE, DELETE, MERGE           range_names.py     names of FROM items and their columns
+same under the reader's search path. `state` dispatches each node to the module that registered it.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """

@@ -1,1 +1,5 @@
-"""The types json, jsonb and jsonpath."""
+"""The types json, jsonb and jsonpath.
+
+A json value is validated and keeps its text as typed. A jsonb value is a canonical tree that is never changed in place.
+`codecs` declares both to the registry, and `jsonpath` parses paths. Their functions are in `functions.json`.
+"""
