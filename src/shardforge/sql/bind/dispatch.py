@@ -1,4 +1,4 @@
-"""From a parser's node to the function that binds it.
+"""Dispatches a parse node to the function that binds it.
 
 Each module of the package registers what it binds; `bind` is how they call one another without importing.
 """
@@ -66,7 +66,7 @@ _SHOWN = {
 
 
 def location_of(node: Node) -> int | None:
-    """Where an expression starts, as PostgreSQL reports it (exprLocation: the leftmost part)."""
+    """The start of an expression, as PostgreSQL reports it (exprLocation: the leftmost part)."""
     for name, inner in node.items():
         own = inner.get("location", 0) if name not in _WITHOUT_LOCATION else None
         if own == -1:

@@ -1,4 +1,4 @@
-"""What a statement is bound in: the catalog, the session's settings, and the parameters' types."""
+"""The environment in which a statement is bound: the catalog, the session's settings and the parameters' types."""
 
 from __future__ import annotations
 
@@ -15,56 +15,59 @@ if TYPE_CHECKING:
 
 
 USING_ALIAS: Final = "merged_by_using_"
-"""How the aliases begin that USING clauses are given in stored text. The deparser does not put them in quotes."""
+"""The prefix of the aliases that USING clauses get in stored text. The deparser does not quote them."""
 
 
 @dataclass(slots=True)
 class NameUses:
-    """What the names in a statement's tree mean, filled while it is bound. The nodes are found by identity."""
+    """The meanings of the names in a statement's tree, filled while it is bound.
+
+    Each dictionary is keyed by the id() of a node. A tuple begins with that node, which keeps the id valid.
+    """
 
     relations: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """By id() of a RangeVar: itself, and the catalog's object. Those of WITH queries are left out."""
+    """The catalog object of each RangeVar. References to WITH queries are left out."""
     stars: dict[int, tuple[Any, list[list[str]]]] = field(default_factory=dict)
-    """By id() of a ColumnRef: itself, and the columns that its `*` stands for, as qualified names."""
+    """The qualified names of the columns that the `*` of a ColumnRef stands for."""
     fields: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """By id() of an A_Indirection: itself, and the fields that its `*` stands for."""
+    """The fields that the `*` of an A_Indirection stands for."""
     functions: dict[int, tuple[Any, int]] = field(default_factory=dict)
-    """By id() of a FuncCall: itself, and the oid of the function, where that is none of PostgreSQL's own."""
+    """The function's oid for each FuncCall that is not built in."""
     operators: dict[int, tuple[Any, int]] = field(default_factory=dict)
-    """By id() of an A_Expr: itself, and the oid of the operator's function, where that is an extension's."""
+    """The oid of the operator's function for each A_Expr that an extension implements."""
     steps: dict[int, tuple[Any, int, int]] = field(default_factory=dict)
-    """By id() of a step of an A_Indirection: itself, and the (relation, column) whose field it selects from a row."""
+    """The relation and column that a step of an A_Indirection selects from a row."""
     columns: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """By id() of a ColumnRef without a qualifier: itself, and its qualified name."""
+    """The qualified name of each ColumnRef that has no qualifier."""
     literals: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """By id() of the constant that an A_Const becomes: itself, and the A_Const."""
+    """The A_Const from which each bound constant came, keyed by that constant."""
     objects: dict[int, tuple[Any, str, int]] = field(default_factory=dict)
-    """By id() of an A_Const that names an object of text search: itself, the type of such names, and the oid."""
+    """The name's type and the oid, for each A_Const that names an object of text search."""
     moments: dict[int, tuple[Any, str]] = field(default_factory=dict)
-    """By id() of an A_Const that has dates, times or intervals: itself, and a text that means so under any setting."""
+    """A text that means the same under any setting, for each A_Const with dates, times or intervals."""
     collations: dict[int, tuple[Any, str]] = field(default_factory=dict)
-    """By id() of a CollateClause: itself, and the reference to a collation that somebody has made."""
+    """The collation's reference, for each CollateClause that names a user-defined one."""
     row_functions: dict[int, tuple[Any, list[Any]]] = field(default_factory=dict)
-    """By id() of a RangeFunction: itself, and the tables whose rows its functions return."""
+    """The tables whose rows the functions of a RangeFunction return."""
     own_aliases: set[str] = field(default_factory=set)
     """Aliases in the tree that its author did not write."""
     natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """By id() of a NATURAL JoinExpr: itself, and the columns that it joins by."""
+    """The columns that a NATURAL JoinExpr joins by."""
     joins: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """By id() of a JoinExpr with an alias: itself, and its item."""
+    """The FROM item of each JoinExpr that has an alias."""
     merged: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """By id() of a column that USING makes of both sides: itself, and its JoinExpr."""
+    """The JoinExpr of each column that USING merges from both sides."""
     using_aliases: dict[int, str] = field(default_factory=dict)
-    """By id() of a JoinExpr: the alias that its USING needs, so that such a column has a qualified name."""
+    """The alias that a JoinExpr's USING needs, so that a merged column has a qualified name."""
 
 
 class Variables(Protocol):
     """The parameters and variables of a routine whose body is bound."""
 
     preferred: str
-    """What is meant where a column and a variable have the same name: "column" or "variable"; "": that is an error."""
+    """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
     collation: str
-    """Of the texts among them; "" for the default one."""
+    """The collation of the text variables; "" for the default one."""
 
     def find(self, names: Sequence[str]) -> Expression | None:
         """The value that a dotted name means."""
@@ -100,9 +103,9 @@ class BindEnvironment:
     keep_conversions: bool = False
     """Whether conversions of constants stay as written, for text that people read, instead of being done now."""
     names: NameUses | None = None
-    """Where the binder notes what names mean; None: nobody asks."""
+    """The binder records the meanings of names here, unless this is None."""
     meanings: Meanings | None = None
-    """Where the binder notes what it makes of each node; None: nobody asks."""
+    """The binder records the meaning of each node here, unless this is None."""
     grouping_keys: set[int] | None = None
     """The binder adds the constraints of the primary keys that determine columns beside GROUP BY; None: nobody asks."""
     variables: Variables | None = None

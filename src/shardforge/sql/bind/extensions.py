@@ -1,4 +1,4 @@
-"""Which extensions' functions and operators a name may mean, by the search path; what stored text names by its oid."""
+"""Resolves the functions and operators of extensions: by the search path, or by oid in stored text."""
 
 from __future__ import annotations
 

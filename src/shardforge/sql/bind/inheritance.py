@@ -1,4 +1,4 @@
-"""Families of tables (INHERITS): who belongs to one, and a table as a statement changes it with its descendants.
+"""Inheritance trees (INHERITS): their members, and a table as a statement changes it with its descendants.
 
 Children may have columns that their parent has not. `whole_table` has these as well, hidden, so that a row that is
 found can be written again.
@@ -35,7 +35,7 @@ def is_private(catalog: CatalogSnapshot, table: Table, session_path: Sequence[st
 
 
 def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int]]:
-    """Whatever inherits from a table, near or far, once each: (descendant, how many of its parents are among them)."""
+    """All descendants of a table, once each, with the number of their parents in the tree."""
     found: dict[int, Table] = {table.id: table}
     edges: dict[int, int] = {}
     waiting = [table]
@@ -60,7 +60,7 @@ def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
 
 
 def attnums_by_name(table: Table, other: Table) -> dict[int, int]:
-    """By a table's attnums: those of another table's columns of the same names."""
+    """Map a table's attnums to those of another table's columns of the same names."""
     theirs = {column.name: column.id for column in other.columns if not column.dropped}
     return {column.id: theirs[column.name] for column in table.columns if not column.dropped and column.name in theirs}
 

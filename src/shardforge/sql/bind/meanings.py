@@ -1,4 +1,4 @@
-"""What the binder made of each node of a parse tree, for those who print the tree with its meaning written out.
+"""Records the binder's result for each node of a parse tree, for printers that spell out its meaning.
 
 Nodes and expressions are found by identity, so whoever asks keeps the parse tree alive and shares it with nobody.
 """
@@ -29,9 +29,9 @@ class Meanings:
     values: dict[int, Expression] = field(default_factory=dict)
     """The expression of each expression node, before its place asked for another type."""
     conversions: dict[int, tuple[Expression, Expression]] = field(default_factory=dict)
-    """By id() of an expression: itself, and what the first conversion made of it."""
+    """Each expression with the result of its first conversion, by the expression's id()."""
     referents: dict[int, Referent] = field(default_factory=dict)
-    """What each ColumnRef names, unless it is a variable."""
+    """The referent of each ColumnRef that is not a variable."""
     stars: dict[int, list[Referent]] = field(default_factory=dict)
     """The columns that the `*` of a ColumnRef stands for."""
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)

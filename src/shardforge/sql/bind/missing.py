@@ -1,4 +1,4 @@
-"""What to say when a name means nothing: the errors, with the columns or tables that may have been meant.
+"""The errors for unknown names, with hints at the columns or tables that may have been meant.
 
 Source: PostgreSQL 15, src/backend/parser/parse_relation.c (errorMissingColumn, errorMissingRTE,
 updateFuzzyAttrMatchState).

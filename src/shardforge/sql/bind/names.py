@@ -1,4 +1,4 @@
-"""What an output column is called when it has no alias.
+"""Chooses the name of an output column that has no alias.
 
 Source: PostgreSQL 15, src/backend/parser/parse_target.c (FigureColname).
 """

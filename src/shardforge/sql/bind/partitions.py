@@ -34,7 +34,7 @@ def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
 
 
 def partitions_in_order(catalog: CatalogSnapshot, table: Table) -> list[Table]:
-    """The same in the order of their bounds, in which their rows are read. Triggers show it."""
+    """A table's partitions in the order of their bounds. Rows are read in this order, and triggers show it."""
     return sorted(partitions_of(catalog, table), key=lambda part: () if part.bound is None else bound_order(part.bound))
 
 
@@ -46,14 +46,14 @@ def with_partitions(catalog: CatalogSnapshot, table: Table) -> Iterator[Table]:
 
 
 def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
-    """Where the rows of a partitioned table are, by the partitions' oids."""
+    """The map from the rows of a partitioned table to the oids of its partitions."""
     assert table.partitioning is not None, "asked of partitioned tables"
     bounds = [(part.id, part.bound) for part in partitions_of(catalog, table) if part.bound is not None]
     return PartitionMap(table.partitioning, bounds)
 
 
 def attnums_in(table: Table, partition: Table) -> dict[int, int]:
-    """By the table's attnums: those of the partition's columns, which may have come in another order."""
+    """Map a table's attnums to those of a partition, whose columns may be in another order."""
     return attnums_by_name(table, partition)
 
 
@@ -148,5 +148,5 @@ class PartitionedItem(TableItem):
 
 
 def replace_attnums(level: Within, renamed: dict[int, int]) -> Within:
-    """What a partition holds, by the columns of a partition of its own."""
+    """A partition's bound, renumbered to the columns of one of its own partitions."""
     return Within(level.map, level.name, tuple(renamed.get(attnum, 0) for attnum in level.attnums))

@@ -1,4 +1,4 @@
-"""Where aggregates, window functions and set-returning functions may stand.
+"""Checks where aggregates, window functions and set-returning functions may stand.
 
 Source: PostgreSQL 15, src/backend/parser/parse_agg.c (check_agglevels_and_constraints, transformWindowFuncCall),
 parse_func.c (check_srf_call_placement).

@@ -28,7 +28,7 @@ class ProcedureCall:
     oid: int
     arguments: tuple[Expression, ...]
     given: tuple[int, ...]
-    """For each parameter the offset of what was written for it, -1 for its default."""
+    """The offset of each parameter's argument; -1 where it takes its default."""
 
 
 def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:

@@ -89,7 +89,7 @@ class Needs:
 
     @contextmanager
     def in_view(self, view: View) -> Iterator[None]:
-        """What is noted meanwhile is for the owner of a view, or with security_invoker for the current user."""
+        """Note the needs inside the block for the view's owner, or with security_invoker for the current user."""
         before = self.role
         self.role = 0 if reads_as_reader(view) else view.owner
         try:
@@ -102,7 +102,7 @@ class Needs:
         return (self.role, oid, "r") in self._relations
 
     def listed(self) -> tuple[Need, ...]:
-        """All that was noted; what the statement itself needs comes first."""
+        """The noted needs, with those of the statement itself first."""
         relations = (
             Need("r", oid, right, frozenset(columns), role) for (role, oid, right), columns in self._relations.items()
         )

@@ -39,13 +39,13 @@ def limits(scope: Scope, table: Table) -> Access | None:
 
 
 def visible_rows(scope: Scope, table: Table, row: Visible, commands: str) -> list[Expression]:
-    """What a row must fulfil to be read for all of these commands."""
+    """The conditions that a row must satisfy to be read for all of these commands."""
     access = limits(scope, table)
     return [] if access is None else [_using(scope, table, row, access, command) for command in commands]
 
 
 def new_rows(scope: Scope, table: Table, row: Visible, command: str, *, returned: bool) -> tuple[RowTest, ...]:
-    """What a row must fulfil to be stored by INSERT 'a' or UPDATE 'w'. `returned`: and to be read as well."""
+    """The tests for a row stored by INSERT 'a' or UPDATE 'w'. With `returned`, it must be readable too."""
     access = limits(scope, table)
     if access is None:
         return ()
@@ -58,7 +58,7 @@ def new_rows(scope: Scope, table: Table, row: Visible, command: str, *, returned
 def existing_row(
     scope: Scope, table: Table, row: Visible, commands: str = "wr", who: str = "new"
 ) -> tuple[RowTest, ...]:
-    """What the row that ON CONFLICT DO UPDATE or MERGE has met must fulfil to be changed."""
+    """The tests for an existing row that ON CONFLICT DO UPDATE or MERGE is about to change."""
     access = limits(scope, table)
     if access is None:
         return ()
@@ -69,7 +69,7 @@ def existing_row(
 
 @contextmanager
 def as_reader_of(scope: Scope, views: Sequence[View]) -> Iterator[None]:
-    """What is written through views is written as the owner of the innermost one."""
+    """Bind a change through views with the rights of the innermost view's owner."""
     if not views:
         yield
         return

@@ -49,7 +49,7 @@ def same(a: Any, b: Any) -> bool:
 
 
 class _Renaming:
-    """What the columns and WITH queries of one expression are called in the other."""
+    """Maps the columns and WITH queries of one expression to those of another."""
 
     def __init__(self) -> None:
         self._columns: dict[int, int] = {}

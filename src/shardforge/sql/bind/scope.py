@@ -39,7 +39,7 @@ Fields = tuple[tuple[str, int, int], ...]
 
 
 class Shared:
-    """What all levels of one statement share: column ids, parameters, and where things stand in the text."""
+    """The state that all levels of one statement share: column ids, parameters and positions in the text."""
 
     def __init__(self, env: BindEnvironment) -> None:
         self.env = env
@@ -49,7 +49,7 @@ class Shared:
         self._next_column = 0
         self._next_cte = 0
         self.sites: dict[int, tuple[ColumnRef, int]] = {}
-        """By id() of a ColumnRef: itself (so that the id stays its own) and its location."""
+        """Each ColumnRef with its location, by id(). Keeping the node keeps its id valid."""
         self.untyped: dict[int, tuple[Param, int]] = {}
         """Parameters met whose type is not known yet, by id(), with their locations."""
         self.parameter_sites: dict[int, int] = {}
@@ -60,7 +60,7 @@ class Shared:
         self.collations: dict[ColumnId, str] = {}
         """Collations of tables' columns that have been given one."""
         self.input_collation = "" if env.variables is None else env.variables.collation
-        """That of the parameters and variables of a routine's body."""
+        """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
         """Whether a text is met whose order is that of a language."""
         self.silent = 0
@@ -124,7 +124,7 @@ class Shared:
         return columns[field.offset].collation if field.offset < len(columns) else ""
 
     def location_of(self, reference: ColumnRef) -> int | None:
-        """Where a reference stands."""
+        """The position of a reference in the text."""
         found = self.sites.get(id(reference))
         return None if found is None else found[1]
 

@@ -1,4 +1,4 @@
-"""Whole statements: what `bind_statement` does around the binding of each kind."""
+"""`bind_statement`, and the steps that it takes around the binding of each kind of statement."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]
 
 
 def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnId]) -> Visible:
-    """As `open_row`, for RETURNING: a row of a partitioned table also tells which partition has it."""
+    """Open a row as `open_row` does, for RETURNING: a row of a partitioned table also names its partition."""
     if table.partitioning is not None:
         ids[TABLE_OID] = scope.shared.new_column()
     return open_row(scope, table, alias, ids)
@@ -131,7 +131,7 @@ def column_default(column: Column, catalog: CatalogSnapshot) -> str | None:
 
 
 def bind_column_default(shared: Shared, table: Table, column: Column) -> Expression | None:
-    """What a column gets when it is not given: its default, its identity's next value, or None for NULL."""
+    """The value of an omitted column: its default, its identity's next value, or None for NULL."""
     if column.identity and column.default is None:  # a view may have another default for it
         return _next_identity(shared, table, column)
     default = column_default(column, shared.catalog)
@@ -168,7 +168,7 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
 
 @dataclass(slots=True)
 class TableParts:
-    """What storing a row of a table takes, over that row's column ids."""
+    """The expressions needed to store a row of a table, over that row's column ids."""
 
     generated: tuple[tuple[int, Expression], ...]
     checks: tuple[tuple[str, Expression], ...]

@@ -21,7 +21,7 @@ _STORED_DOMAIN: Final = re.compile(r"domain_(\d+)_(\d+)")
 
 
 class WrittenType(NamedTuple):
-    """What a type's name means. `domain`: the domain (or array over one) whose values are of type `oid`; 0 for none."""
+    """A resolved type name. `domain` is the domain (or array over one) whose values are of type `oid`; 0 for none."""
 
     oid: int
     typmod: int
@@ -34,7 +34,7 @@ def strings(items: list[Node]) -> list[str]:
 
 
 def resolve_type_name(node: Node, env: BindEnvironment) -> WrittenType:
-    """What a TypeName node means. Raises 42704 when there is no such type."""
+    """Resolve a TypeName node. Raises 42704 when there is no such type."""
     return written_type(Shared(env), node)
 
 
@@ -44,7 +44,7 @@ def type_of_node(shared: Shared, node: Node) -> tuple[int, int]:
 
 
 def written_type(shared: Shared, node: Node) -> WrittenType:
-    """What a TypeName node means."""
+    """Resolve a TypeName node within a statement."""
     location = node.get("location", 0)
     if node.get("setof"):
         raise shared.unsupported("SETOF in this place", location)

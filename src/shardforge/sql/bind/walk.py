@@ -131,7 +131,7 @@ def _rewrite_value(value: Any, change: Callable[[Any], Any]) -> Any:
 
 
 def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
-    """Any part of a tree with other expressions in the places of some, given by their id()."""
+    """A copy of any part of a tree, with some expressions replaced. They are given by their id()."""
     found = by_id.get(id(value))
     if found is not None:
         return found

@@ -1,4 +1,4 @@
-"""How descriptors are kept in the meta shard: their keys and their bytes.
+"""The keys and the encoding of descriptors in the meta shard.
 
     s catalog <kind> <database> <id>                     a descriptor: tag, database, then msgpack
     s catalogname <class> <database> <schema> <name>     the oid that holds a name (uniqueness among writers)
@@ -71,12 +71,12 @@ ADVISORY_RECORD: Final = meta_key("advisory", "record")
 
 
 def kind_prefix(kind: str) -> bytes:
-    """What the keys of all descriptors of a kind begin with."""
+    """The key prefix of all descriptors of a kind."""
     return meta_key("catalog", kind)
 
 
 def descriptor_key(kind: str, database_id: int, oid: int) -> bytes:
-    """Where an object's descriptor lives."""
+    """The key of an object's descriptor."""
     return meta_key("catalog", kind, database_id, oid)
 
 
@@ -86,7 +86,7 @@ def name_key(name_class: str, database_id: int, schema_id: int, name: str) -> by
 
 
 class NameOf(NamedTuple):
-    """What a name's row is about."""
+    """The fields of a name's key."""
 
     kind: str
     database: int
@@ -95,7 +95,7 @@ class NameOf(NamedTuple):
 
 
 def name_of(key: bytes) -> NameOf:
-    """What `name_key` made a key of: for telling people which definitions are lost, and nothing else."""
+    """Decode a key of `name_key`. This serves only to report which definitions are lost."""
     kind_end = key.index(_TEXT_END, len(NAME_PREFIX))
     database = kind_end + len(_TEXT_END) + 1
     schema = database + 9
@@ -109,7 +109,7 @@ def _int_of(key: bytes, at: int) -> int:
 
 
 def sequence_key(storage_id: int) -> bytes:
-    """Where a sequence's position lives."""
+    """The key of a sequence's position."""
     return meta_key("sequence", storage_id)
 
 
@@ -119,7 +119,7 @@ def dropped_key(storage_id: int) -> bytes:
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """How far a sequence is reserved: `last` was handed out (or may have been) when `called`."""
+    """A sequence's reserved position: `last` was handed out (or may have been) when `called`."""
 
     last: int
     called: bool

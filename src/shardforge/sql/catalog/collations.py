@@ -74,7 +74,7 @@ def exists(name: str) -> bool:
 
 
 def reference(oid: int, locale: str, *, deterministic: bool) -> str:
-    """What a column keeps of a collation. `locale`: "" for byte order."""
+    """The reference to a collation that a column stores. `locale` is "" for byte order."""
     return f"{oid}:{'d' if deterministic else 'n'}:{locale}"
 
 

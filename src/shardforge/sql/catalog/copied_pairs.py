@@ -23,11 +23,11 @@ from shardforge.storedtypes import RECORD_OIDS, kind_of
 
 class _Index(NamedTuple):
     place: bytes
-    """In new keys."""
+    """The index's place in the new keys."""
     shard_key: Sequence[int] | None
     """Types of the shard key's columns, for entries that hold a row's key; None: this is the primary index."""
     row: Callable[[bytes], bytes] | None
-    """What makes a stored row into the new one; None: it stays as it is."""
+    """The function that converts a stored row to the new one; None when rows stay as they are."""
 
 
 _MARKED_NULL: Final = 1
@@ -40,7 +40,7 @@ def _place(table: int, index: int) -> bytes:
 
 
 def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
-    """What gives the fields of a row's composite values their new types; None for a table without such values."""
+    """A function that renumbers the field types in a row's composite values; None for a table without any."""
     types = [oid for _, oid in table.layouts[-1]]
     if not any(oid in RECORD_OIDS for oid in types):
         return None
@@ -63,7 +63,7 @@ class Keys:
         self._indexes: dict[bytes, _Index] = {}
         self._shard_keys: list[Sequence[int]] = []
         self.spans: list[Span] = []
-        """Where the old keys are, in order."""
+        """The spans of the old keys, in order."""
         spans: set[Span] = set()
         for old, new in tables:
             row = IndexSpace(old, old.indexes[0]).place()
@@ -112,7 +112,7 @@ class Keys:
         return key[:at] + self._indexes[key[at : at + 8]].place + key[at + 8 :]
 
     def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
-        """Where the place is in a key that begins with a shard key of one of these types; -1: it is none of ours."""
+        """The offset of the place in a key that begins with a shard key of one of these types; -1 for other keys."""
         for oids in shard_keys:
             for at in _behind(key, 3, oids):
                 if key[at : at + 8] in self._indexes:
@@ -121,7 +121,7 @@ class Keys:
 
 
 def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
-    """Where a shard key of these types may end. Only numerics, which have two forms, leave a choice."""
+    """The offsets at which a shard key of these types may end. Only numerics, with two forms, give several."""
     if not oids:
         return (at,)
     if len(key) <= at:

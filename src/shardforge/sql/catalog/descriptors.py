@@ -1,4 +1,4 @@
-"""What the catalog knows: immutable descriptors, one per object, kept as rows of the meta shard.
+"""Descriptors: one immutable definition per object, kept as a row of the meta shard.
 
 A descriptor is never changed in place: DDL writes a new one with a higher `version`. Columns, indexes and
 constraints are part of their table's descriptor, so that one row tells all that a statement on the table
@@ -93,7 +93,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Sharding(msgspec.Struct, frozen=True):
-    """How rows become keys: 'hash' of the primary key, 'range' order, or 'colocated' by `shard_key`."""
+    """The layout of a table's keys: 'hash' of the primary key, 'range' order, or 'colocated' by `shard_key`."""
 
     kind: str
     shard_key: tuple[int, ...] = ()
@@ -109,11 +109,11 @@ class Trigger(msgspec.Struct, frozen=True):
     timing: str
     """'b' BEFORE, 'a' AFTER, 'i' INSTEAD OF."""
     events: str
-    """Of 'i' INSERT, 'u' UPDATE, 'd' DELETE, 't' TRUNCATE."""
+    """The events as letters: 'i' INSERT, 'u' UPDATE, 'd' DELETE, 't' TRUNCATE."""
     row: bool = False
     """FOR EACH ROW."""
     columns: tuple[int, ...] = ()
-    """Of UPDATE OF."""
+    """The columns of UPDATE OF."""
     condition: str | None = None
     """SQL text over the rows `old` and `new`."""
     arguments: tuple[str, ...] = ()
@@ -142,7 +142,7 @@ class Policy(msgspec.Struct, frozen=True):
     permissive: bool = True
     """Whether it adds rows to those of others; else it takes some away."""
     roles: tuple[int, ...] = ()
-    """Whom it is for; empty: everybody."""
+    """The roles that the policy applies to; empty for everybody."""
     using: View | None = None
     """USING, as the WHERE of a query over the table. So it follows what it names as the query of a view does."""
     check: View | None = None
@@ -184,22 +184,22 @@ class Table(msgspec.Struct, frozen=True):
     foreign_keys_off: bool = False
     """DISABLE TRIGGER ALL: changes of its rows check no foreign key and carry out no action."""
     query: View | None = None
-    """Of a materialized view: what its rows are made by. The columns' names are those of the table."""
+    """The query of a materialized view. Its column names are those of the table."""
     populated: bool = True
     """False for a materialized view until it is refreshed."""
     on_commit: str = ""
-    """Of a temporary table: 'drop', 'delete' (its rows), or '' for neither."""
+    """The ON COMMIT action of a temporary table: 'drop', 'delete' (its rows), or '' for neither."""
     unlogged: bool = False
     replica_identity: str = "d"
     """pg_class.relreplident. It and `unlogged` are only noted, for dumps."""
     triggers: tuple[Trigger, ...] = ()
     acl: AccessList = None
     column_acls: dict[int, tuple[Grant, ...]] = {}
-    """By attnum."""
+    """The access list of each column, by attnum."""
     partitioning: Partitioning | None = None
     partitions: tuple[TableId, ...] = ()
     bound: PartitionBound | None = None
-    """Of a partition."""
+    """The bound of a partition."""
     row_security: bool = False
     """Whether its policies hold."""
     forces_row_security: bool = False
@@ -216,7 +216,7 @@ class Table(msgspec.Struct, frozen=True):
         return not self.indexes
 
     def stored(self) -> tuple[object, ...]:
-        """All that decides how rows are stored and read."""
+        """The fields that decide how rows are stored and read."""
         return (self.storage_id, self.columns, self.indexes, self.sharding, self.layouts)
 
 
@@ -247,7 +247,7 @@ class View(msgspec.Struct, frozen=True):
     depends_on_routines: tuple[int, ...] = ()
     acl: AccessList = None
     column_acls: dict[int, tuple[Grant, ...]] = {}
-    """By attnum."""
+    """The access list of each column, by attnum."""
     triggers: tuple[Trigger, ...] = ()
     rules: tuple[Rule, ...] = ()
     extension: str = ""
@@ -260,7 +260,7 @@ class View(msgspec.Struct, frozen=True):
         return any(trigger.timing == "i" and event in trigger.events for trigger in self.triggers)
 
     def as_table(self) -> Table:
-        """What stands for the view where its rows are changed: a table without any index, which stores nothing."""
+        """A table that stands in for the view as the target of a change. It has no index and stores nothing."""
         columns = tuple(column for column in self.columns if not column.dropped)
         return Table(
             id=self.id,
@@ -302,7 +302,7 @@ class Sequence(msgspec.Struct, frozen=True):
     """Made by GENERATED ... AS IDENTITY: an internal part of its column."""
     acl: AccessList = None
     unlogged: bool = False
-    """Only noted, for dumps."""
+    """UNLOGGED has no effect and is kept for dumps."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True):
@@ -321,7 +321,7 @@ class Enum(msgspec.Struct, frozen=True):
     name: str
     schema_id: int
     labels: tuple[EnumLabel, ...]
-    """In order."""
+    """The labels in their sort order."""
     owner: int = 10
     version: int = 1
     comment: str | None = None
@@ -353,7 +353,7 @@ class Domain(msgspec.Struct, frozen=True):
     constraint_comments: dict[int, str] = {}
     acl: AccessList = None
     collation: str = ""
-    """When it is not that of the type below."""
+    """The collation, when it differs from the base type's."""
     extension: str = ""
     """The extension that it belongs to."""
 
@@ -393,7 +393,7 @@ class CompositeType(msgspec.Struct, frozen=True):
 
     @property
     def type_oid(self) -> int:
-        """Its own oid: other row types have one beside their relation's."""
+        """The type's oid, which is its own id. Other row types have an oid beside their relation's."""
         return self.id
 
     @property
@@ -444,7 +444,7 @@ class Routine(msgspec.Struct, frozen=True):
     cost: float = 100.0
     rows: float = 0.0
     settings: tuple[tuple[str, str], ...] = ()
-    """What SET clauses set while it runs."""
+    """The settings of its SET clauses, in force while the routine runs."""
     standard_body: bool = False
     """Written as RETURN or BEGIN ATOMIC: `source` is that clause."""
     operators: tuple[Operator, ...] = ()
@@ -455,12 +455,12 @@ class Routine(msgspec.Struct, frozen=True):
     comment: str | None = None
     acl: AccessList = None
     result_domain: int = 0
-    """As `Parameter.domain`, of the result."""
+    """The domain of the result, as in `Parameter.domain`."""
     uses: Uses | None = None
-    """Of a `standard_body`."""
+    """The objects that a `standard_body` depends on."""
     casts: tuple[Cast, ...] = ()
     library: str = ""
-    """Of LANGUAGE c: the file that was named. `source` is the name of a function in it."""
+    """The file that a LANGUAGE c routine names. `source` is the name of a function in it."""
 
 
 class Schema(msgspec.Struct, frozen=True):
@@ -493,7 +493,7 @@ class Database(msgspec.Struct, frozen=True):
     closed: bool = False
     """Whether nobody can connect."""
     settings: dict[int, dict[str, str]] = {}
-    """What sessions here begin with, by role; 0: those of all."""
+    """The initial settings of sessions in this database, by role; 0 stands for all roles."""
 
 
 class Role(msgspec.Struct, frozen=True):
@@ -515,6 +515,6 @@ class Role(msgspec.Struct, frozen=True):
     bypass_rls: bool = False
     valid_until: str | None = None
     admin_of: tuple[int, ...] = ()
-    """Those of `member_of` that it may let others into."""
+    """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
     """Made or changed since privileges are checked. Before, whoever could log in could do everything."""

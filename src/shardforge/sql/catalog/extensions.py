@@ -14,9 +14,9 @@ from shardforge.sql.catalog.descriptors import Extension
 
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
-"""All that there are."""
+"""The names of all sources of functions and operators."""
 STORED: Final = EVERY - {"intarray"}
-"""What a bare name in stored text may mean. intarray has operators that hide PostgreSQL's own, such as `@>`."""
+"""The sources that a bare name in stored text may mean. intarray would hide built-in operators such as `@>`."""
 
 
 class Extensions:

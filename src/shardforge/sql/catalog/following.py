@@ -1,4 +1,4 @@
-"""The catalog on a node that reads at closed timestamps: what it is as of the timestamp that is read at now.
+"""The catalog of a node that serves follower reads, as of the closed timestamp that it reads at.
 
 The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and draws
 its timestamp in the same turn reads with the schema of that timestamp. Snapshots are immutable: a transaction that
@@ -26,7 +26,7 @@ _END = prefix_end(_START)
 
 
 def defaults_of(store: FollowerStore, user: str, database: str) -> dict[str, str]:
-    """What is set for a role's sessions in a database, as of the store's timestamp. No other object is read."""
+    """The settings of a role's sessions in a database, as of the store's timestamp. No other object is read."""
     role, found = _named(store, "role", user), _named(store, "database", database)
     if not isinstance(role, Role):
         return {}
@@ -64,7 +64,7 @@ class FollowerCatalog(CatalogStore):
         self._seen: list[int] = []
         """Up to which entries of its shards nothing is newer than `_as_of`; empty: something may be."""
         self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
-        """By their rows: a change of one table does not decode all others again."""
+        """Decoded descriptors by key, so that a change of one table does not decode all others again."""
         self.follow(store.timestamp)
         store.moved = self.follow
 

@@ -1,4 +1,4 @@
-"""What was granted on objects, and on those that a role will make."""
+"""Access lists: the privileges granted on objects, and the default privileges of future objects."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import msgspec
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """What one role was granted on an object: an item of its access list. Rights are PostgreSQL's letters."""
+    """One item of an access list: a role's rights on an object, in PostgreSQL's letters."""
 
     grantee: int
     """0: PUBLIC."""
     rights: str
     grantor: int
     options: str = ""
-    """Those of the rights that may be granted on."""
+    """The rights that have the grant option."""
 
 
 AccessList: TypeAlias = tuple[Grant, ...] | None
-"""None: nothing was granted or revoked, and the defaults hold."""
+"""An object's grants; None when nothing was granted or revoked, so the defaults hold."""
 
 
 class DefaultPrivileges(msgspec.Struct, frozen=True):

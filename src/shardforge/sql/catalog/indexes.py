@@ -18,11 +18,11 @@ class IndexColumn(msgspec.Struct, frozen=True):
     descending: bool = False
     nulls_first: bool = False
     operator_class: str = ""
-    """When it is not the default one of the type."""
+    """The operator class, when it is not the type's default."""
     collation: str = ""
-    """When it is not that of the column."""
+    """The collation, when it differs from the column's."""
     sort_keys: str = ""
-    """How texts are kept of which different ones are equal (`collators.index_keys`); "": as they are."""
+    """The key format under a nondeterministic collation (`collators.index_keys`); "" for plain texts."""
 
 
 TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
@@ -67,7 +67,7 @@ class Index(msgspec.Struct, frozen=True):
     nulls_not_distinct: bool = False
     """Whether a unique index holds NULL once."""
     exclusion: tuple[int, ...] = ()
-    """Of an EXCLUDE constraint: the oid of each column's operator. No two rows may fulfil them all."""
+    """The oid of each column's operator in an EXCLUDE constraint. No two rows may satisfy them all."""
     parent: int = 0
     """The index of the partitioned table that it is a part of."""
     replica_identity: bool = False

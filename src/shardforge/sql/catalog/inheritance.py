@@ -14,14 +14,14 @@ import msgspec
 from shardforge.ids import TableId
 
 OWNER_COLUMN: Final = 2001
-"""Where the rows of a family are changed: the hidden column with the oid of the table that a row is in."""
+"""The hidden column with the oid of a row's table, for statements that change an inheritance tree."""
 
 
 class Descent(msgspec.Struct, frozen=True):
-    """Where a column or check comes from."""
+    """The origin of a column or check: inherited, local, or both."""
 
     parents: int = 0
-    """How many of the table's parents have it."""
+    """The number of parents that have the column or check."""
     local: bool = True
     """Whether the table has it of its own, too, and so keeps it without them."""
 
@@ -30,18 +30,18 @@ OWN: Final = Descent()
 
 
 class Inheritance(msgspec.Struct, frozen=True):
-    """A table's place in its family. What `columns` and `checks` leave out is the table's own."""
+    """A table's place in its inheritance tree. Anything missing from `columns` and `checks` is its own."""
 
     parents: tuple[TableId, ...] = ()
     children: tuple[TableId, ...] = ()
     columns: dict[int, Descent] = {}
-    """By attnum."""
+    """The origin of each inherited column, by attnum."""
     checks: dict[int, Descent] = {}
-    """By oid."""
+    """The origin of each inherited check, by oid."""
 
 
 class FamilyMap:
-    """Which table of a family has a row, by its `OWNER_COLUMN`. A new row is in the table that is named."""
+    """Finds a row's table in an inheritance tree, by its `OWNER_COLUMN`. A new row is in the table that is named."""
 
     def __init__(self, named: int) -> None:
         self._named = named

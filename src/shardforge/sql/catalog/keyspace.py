@@ -45,7 +45,7 @@ class Limit(NamedTuple):
     value: Any
     inclusive: bool
     of_right: bool = False
-    """Of a column of shapes, whose limits are numbers: the right edge is limited, not the left one."""
+    """Whether the limit is on the right edge of a shape instead of the left. Limits of shapes are numbers."""
 
 
 def column_of(table: Table, attnum: int) -> Column:
@@ -63,7 +63,7 @@ def storage_number(table: Table) -> int:
 
 _BYTEA: Final = 17
 _TERM_COLUMNS: Final = ((21, False, False), (_BYTEA, False, False))
-"""Of an inverted index: the number of the indexed column, and the term."""
+"""The key columns of an inverted index: the number of the indexed column, and the term."""
 
 
 def _key_type(table: Table, part: IndexColumn) -> int:
@@ -88,7 +88,7 @@ def key_columns(table: Table, index: Index) -> list[KeyColumn]:
 
 
 def equal_places(index: Index) -> list[int]:
-    """Of an exclusion constraint: the columns that must be equal for two rows to exclude each other."""
+    """The columns of an exclusion constraint that must be equal for two rows to conflict."""
     rows = map(pgdata.operator_by_oid, index.exclusion)
     return [place for place, row in enumerate(rows) if row is not None and row.oprname == "="]
 
@@ -159,7 +159,7 @@ class IndexSpace:
         *,
         not_null: bool = False,
     ) -> list[Span]:
-        """Where entries are whose first columns equal `equal` and whose next one is within the limits.
+        """The spans of entries whose first columns equal `equal` and whose next column is within the limits.
 
         `shard` are the shard key's values, if known. `not_null` leaves out NULLs of the next column. One span for each
         bucket of a hash index unless `equal` has all its columns; each is in index order.
@@ -172,7 +172,7 @@ class IndexSpace:
         return self._spans(equal, low, high, shard, not_null=not_null)
 
     def spans_of_key(self, values: Values, shard: Values | None) -> list[Span]:
-        """Where entries with these values in all columns are. NULL finds NULL."""
+        """The spans of entries with these values in all columns. NULL finds NULL."""
         return self._spans(values, None, None, shard, not_null=False)
 
     def _spans(
@@ -209,7 +209,7 @@ class IndexSpace:
         return next((place for place in places if place >= len(equal)), None)
 
     def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Span]:
-        """Where entries are whose first columns equal `equal` and whose next one, a bytea, begins with some bytes."""
+        """The spans of entries whose first columns equal `equal` and whose next column, a bytea, has a prefix."""
         escaped = beginning.replace(b"\x00", b"\x00\xff")
         start = keys.key_encoder(self.columns[: len(equal)])(equal) + _VALUES_START + escaped
         return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(equal, None)]
@@ -260,13 +260,13 @@ class IndexSpace:
         return self.spans()
 
     def order_prefix(self) -> int:
-        """How many bytes to skip of a key so that what is left sorts in index order across spans."""
+        """The number of leading bytes to skip so that keys sort in index order across spans."""
         return 3 if self.kind == "hash" else 0
 
     # ---- sorting out -----------------------------------------------------------------------------
 
     def place(self) -> tuple[int, int, Sequence[int]] | None:
-        """What `owner_function` takes to tell this index's keys in a `whole` span; None when all are."""
+        """The arguments with which `owner_function` finds this index's keys in a `whole` span; None if all are its."""
         if self.kind != "colocated":
             return None
         return self._number, self.index.number, self._shard_oids

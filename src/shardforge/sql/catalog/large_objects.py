@@ -49,19 +49,19 @@ class LargeObjectTables(NamedTuple):
 
 
 class LargeObject(NamedTuple):
-    """What is known of a large object beside its data."""
+    """The metadata of a large object."""
 
     oid: int
     owner: int
     acl: AccessList = None
 
     def stored(self) -> tuple[int, int, bytes | None]:
-        """Its row."""
+        """The object's metadata row."""
         return self.oid, self.owner, None if self.acl is None else _encoder.encode(self.acl)
 
     @staticmethod
     def of_row(row: Sequence[object]) -> LargeObject:
-        """What a row of the table says."""
+        """Decode a metadata row."""
         oid, owner, acl = row
         assert isinstance(oid, int), "as stored"
         assert isinstance(owner, int), "as stored"
@@ -69,7 +69,7 @@ class LargeObject(NamedTuple):
 
     @property
     def grants(self) -> tuple[Grant, ...]:
-        """Its access list."""
+        """The object's access list, or the default one."""
         return (Grant(self.owner, ALL_RIGHTS, self.owner),) if self.acl is None else self.acl
 
     def require(self, access: Access | None, right: str) -> None:
@@ -92,7 +92,7 @@ def missing(oid: int) -> QueryError:
 
 
 def tables_of(catalog: CatalogSnapshot) -> LargeObjectTables | None:
-    """Where a database keeps its large objects; None before the first."""
+    """The tables that hold a database's large objects; None before the first is created."""
     schema = catalog.schema_by_id(PG_TOAST)
     assert schema is not None, "every database has it"
     metadata, pages = (catalog.relation_in(schema, name) for name in (METADATA, PAGES))

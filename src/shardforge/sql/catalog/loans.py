@@ -21,7 +21,7 @@ async def _nobody(node: NodeId, table: int) -> None:
 
 
 class Loans:
-    """Those of one leadership."""
+    """The table locks that gateways cache during one leader term."""
 
     def __init__(self) -> None:
         self.recall_from: Callable[[NodeId, int], Awaitable[None]] = _nobody

@@ -35,11 +35,11 @@ _WORDS: Final = {"relation": "table or view", "routine": "function"}
 
 
 class Readable(NamedTuple):
-    """What is left of a catalog."""
+    """The readable part of a damaged catalog."""
 
     descriptors: list[Described]
     lost: Mapping[int, Sequence[str]]
-    """What is not there any more, in words, by the database that it was in; 0: the cluster."""
+    """Descriptions of the lost objects, by their database; 0 stands for the cluster."""
 
 
 def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) -> Readable:
@@ -106,7 +106,7 @@ def _schemas(
     known: set[tuple[str, int, int]],
     names: Mapping[tuple[str, int, int], Sequence[str]],
 ) -> Iterable[Described]:
-    """The same of schemas."""
+    """Stand-ins for lost schemas that readable objects belong to."""
     needed = {(database, getattr(described, "schema_id", 0)) for _, database, described in descriptors if database}
     for database, oid in sorted(needed):
         if oid and oid not in SYSTEM_SCHEMAS.values() and ("schema", database, oid) not in known:

@@ -1,4 +1,4 @@
-"""What rows have in columns that were added after them."""
+"""The values that old rows have in columns that were added later."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.sql.types.registry import input_function
 
 
 def missing_values(table: Table) -> dict[int, Any]:
-    """By column id, what rows older than the column have in it, where that is not NULL."""
+    """The non-NULL values that rows older than a column have in it, by column id."""
     return {
         column.id: input_function(column.type_oid, STORED_TEXT)(column.missing)
         for column in table.columns

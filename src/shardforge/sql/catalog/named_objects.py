@@ -55,7 +55,7 @@ class Collation(msgspec.Struct, frozen=True):
     provider: str
     """'i' ICU, 'c' the C library, 'd' that of the database."""
     locale: str | None = None
-    """Of ICU, or LC_COLLATE."""
+    """The ICU locale, or LC_COLLATE."""
     ctype: str | None = None
     """LC_CTYPE, for the C library."""
     deterministic: bool = True
@@ -68,7 +68,7 @@ class Collation(msgspec.Struct, frozen=True):
 
 
 class ExtendedStatistics(msgspec.Struct, frozen=True):
-    """What CREATE STATISTICS makes."""
+    """The object that CREATE STATISTICS defines."""
 
     id: int
     name: str

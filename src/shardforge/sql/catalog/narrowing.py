@@ -1,4 +1,4 @@
-"""Which tables, views and sequences the rows of a catalog table can be about, when a column has a certain value.
+"""Narrows the scan of a catalog table to the relations that a condition on one column can match.
 
 `WHERE attrelid = 16400` needs one table's columns, and not those of thousands. Rows about anything but relations, such
 as PostgreSQL's own, are made in any case, and the condition is checked afterwards: so more may be found than needed.
@@ -84,7 +84,7 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "information_schema.tables": _NAMED,
     "information_schema.views": _NAMED,
 }
-"""By catalog table and column."""
+"""The finders, by catalog table and column."""
 
 
 def relations_with(snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any]) -> set[int] | None:

@@ -1,4 +1,4 @@
-"""What is restored or copied gets new oids, as the old ones are others': in descriptors and in stored text.
+"""Gives restored or copied objects new oids, in descriptors and in stored text, since the old oids may be taken.
 
 PURE. `copied_pairs` does the same for keys and rows.
 """
@@ -459,7 +459,7 @@ def oids_of(found: Descriptor) -> Iterable[int]:
 
 
 class OidSource(Protocol):
-    """Where new oids come from: the catalog's store."""
+    """A source of new oids, such as the catalog's store."""
 
     async def new_oid(self) -> int: ...
 

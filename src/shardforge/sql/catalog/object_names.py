@@ -50,15 +50,15 @@ WORDS: Final[dict[type, str]] = {
     Collation: "collation",
     ExtendedStatistics: "statistics object",
 }
-"""What messages call them."""
+"""The word for each kind of object in messages."""
 _CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(regconfig|regdictionary|regcollation)\b")
 _COLLATION: Final = re.compile(r'pg_catalog\."(\d+):[dn]:(?:[^"]|"")*"')
-"""How stored text names a collation: by its reference."""
+"""Matches a collation's reference in stored text."""
 
 
 @cache
 def _system() -> NamedObjects:
-    """Those of PostgreSQL itself."""
+    """PostgreSQL's built-in named objects."""
     found: list[NamedObject] = []
     for name, oid in CONFIGURATIONS.items():
         mappings = tuple(SearchMapping(token, (used,)) for token, used in mappings_of(name))
@@ -76,7 +76,7 @@ def _system() -> NamedObjects:
 
 
 def _of_extensions(catalog: CatalogSnapshot) -> NamedObjects:
-    """Those that the database's extensions bring."""
+    """The named objects that the database's extensions bring."""
     owner = catalog.extensions.owner_of(UNACCENT)
     if owner is None:
         return NamedObjects()
@@ -89,7 +89,7 @@ def _sets(catalog: CatalogSnapshot) -> tuple[NamedObjects, ...]:
 
 
 def objects(catalog: CatalogSnapshot, kind: type[Kind]) -> Iterator[Kind]:
-    """All of a kind that the database has."""
+    """The database's objects of one kind."""
     return (known for some in _sets(catalog) for known in some if isinstance(known, kind))
 
 

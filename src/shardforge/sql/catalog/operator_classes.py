@@ -1,4 +1,4 @@
-"""Which operator class an index column has: the default one of its type, or one that the user named.
+"""Resolves the operator class of an index column: its type's default, or the one that the user named.
 
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ResolveOpClass, GetDefaultOpClass).
 """

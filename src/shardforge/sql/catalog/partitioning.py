@@ -20,7 +20,7 @@ from shardforge.sql.functions.hashing import partition_hash
 
 LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
-"""How a key column holds NULL (`keys.key_encoder`)."""
+"""The encoding of NULL in a key column (`keys.key_encoder`)."""
 ABOVE_ALL: Final = b"\xff"
 """Behind the values before a MAXVALUE. MINVALUE adds nothing: no key is the beginning of another."""
 
@@ -32,9 +32,9 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     expression: str | None = None
     type_oid: int = 0
     operator_class: str = ""
-    """When it is not the default one of the type."""
+    """The operator class, when it is not the type's default."""
     collation: str = ""
-    """When it is not that of the column."""
+    """The collation, when it differs from the column's."""
 
 
 class Partitioning(msgspec.Struct, frozen=True):
@@ -49,24 +49,24 @@ class PartitionBound(msgspec.Struct, frozen=True):
 
     parent: TableId
     text: str
-    """As SQL shows it."""
+    """The bound as SQL shows it."""
     default: bool = False
     keys: tuple[bytes, ...] = ()
-    """Of LIST: each value."""
+    """The encoded values of a LIST bound."""
     lower: bytes = b""
     upper: bytes = b""
-    """Of RANGE: the values, see `ABOVE_ALL`."""
+    """The encoded values of a RANGE bound; see `ABOVE_ALL`."""
     modulus: int = 0
     remainder: int = 0
 
 
 def bound_order(bound: PartitionBound) -> tuple[bool, bytes, int, int]:
-    """What sorts the partitions of a table as PostgreSQL reads them: by their least values, DEFAULT last."""
+    """The sort key for partitions in PostgreSQL's scan order: by their least values, DEFAULT last."""
     return bound.default, min(bound.keys, default=bound.lower), bound.modulus, bound.remainder
 
 
 class PartitionMap:
-    """Which partition of one table holds a row, by the values of the partition key."""
+    """Finds the partition that holds a row, by the values of the partition key."""
 
     def __init__(self, partitioning: Partitioning, partitions: Iterable[tuple[int, PartitionBound]]) -> None:
         """`partitions`: (anything that names the partition, its bound)."""

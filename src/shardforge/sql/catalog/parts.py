@@ -1,4 +1,4 @@
-"""What stands in the descriptor of another object: constraints, triggers, row types. By its own oid."""
+"""Looks up objects that live in another object's descriptor, such as constraints and triggers, by their own oid."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ class Parts:
         self.constraints: dict[int, tuple[Holder, Constraint]] = {}
         self.triggers: dict[int, tuple[Table | View, Trigger]] = {}
         self.row_types: dict[int, Table | View] = {}
-        """By the oid of the type, and by that of the array over it."""
+        """Relations by the oid of their row type, and by the oid of its array type."""
         self.owned_sequences: dict[tuple[int, int], Sequence] = {}
-        """By table and column: the first one that belongs to it."""
+        """The first sequence that each column owns, by table and column."""
         for domain in (*INFORMATION_DOMAINS, *domains):
             self.constraints.update((check.oid, (domain, check)) for check in domain.checks)
         for relation in relations:

@@ -34,7 +34,7 @@ _SECRET = re.compile(r"SCRAM-SHA-256\$([1-9][0-9]{0,9}):([A-Za-z0-9+/=]+)\$([A-Z
 
 
 class Verifier(NamedTuple):
-    """What a role's secret holds."""
+    """The parts of a role's SCRAM secret."""
 
     iterations: int
     salt: bytes
@@ -108,12 +108,12 @@ def utc_text(moment: int) -> str:
 
 
 def valid_until(role: Role) -> int | None:
-    """When the role's password ends, in microseconds since 2000; None: never."""
+    """The expiry of a role's password, in microseconds since 2000; None for never."""
     return None if role.valid_until is None else _moment(role.valid_until)
 
 
 def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
-    """What a password of the role must match at `wall_us`, in microseconds since 1970; None: no password is right."""
+    """The verifier of a role at `wall_us`, in microseconds since 1970; None when no password is valid."""
     if role is None or role.verifier is None:
         return None
     end = valid_until(role)
@@ -124,12 +124,12 @@ def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
 
 
 def unknown_verifier(user: str, key: bytes) -> Verifier:
-    """What is shown for a name that has no password: the same salt each time, as for one that has."""
+    """A mock verifier for a name without a password. Its salt is stable, as a real one's is."""
     return Verifier(ITERATIONS, hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES], b"", b"")
 
 
 def login_ticket(role: Role, host: str, key: bytes) -> bytes:
-    """What shows the next leader that a client has proved the role's present password."""
+    """A ticket that shows the next leading node that a client has proved the role's current password."""
     # No name has a zero byte, so nobody is shown a part of a ticket as a salt.
     return hmac.digest(key, f"{role.name}\0{host}\0{role.verifier}".encode(), "sha256")
 

@@ -1,4 +1,4 @@
-"""Which policies of a table hold for whom.
+"""Selects the row security policies of a table that apply to a role.
 
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_policies_for_relation), utils/misc/rls.c.
 """
@@ -14,12 +14,12 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 class Policies(NamedTuple):
-    """Those for one command."""
+    """The policies that apply to one command."""
 
     permissive: tuple[Policy, ...]
     """A row needs one of them."""
     restrictive: tuple[Policy, ...]
-    """It needs all of these, too."""
+    """A row must also pass all of these."""
 
 
 def limited_by(catalog: CatalogSnapshot, table: Table, role: Role | None) -> Access | None:
@@ -33,7 +33,7 @@ def limited_by(catalog: CatalogSnapshot, table: Table, role: Role | None) -> Acc
 
 
 def policies_for(table: Table, access: Access, command: str) -> Policies:
-    """Those for a command, a letter of `Policy.command`. The first restrictive one that fails is told, by name."""
+    """The policies for a letter of `Policy.command`. An error names the first restrictive one that fails."""
     found = [policy for policy in table.policies if _is_for(policy, access, command)]
     permissive = tuple(policy for policy in found if policy.permissive)
     return Policies(permissive, tuple(sorted((p for p in found if not p.permissive), key=lambda policy: policy.name)))
@@ -44,7 +44,7 @@ def _is_for(policy: Policy, access: Access, command: str) -> bool:
 
 
 def queries_of(table: Table) -> Iterator[tuple[Policy, str]]:
-    """Each policy with the name of each field that holds a query."""
+    """A table's policies, each with the name of every field that holds a query."""
     for policy in table.policies:
         if policy.using is not None:
             yield policy, "using"

@@ -1,4 +1,4 @@
-"""What roles may do with an object: its access list, its owner, and the roles that may read or write everything.
+"""Privilege checks, from an object's access list, its owner, and the roles that may read or write everything.
 
 Rights are PostgreSQL's letters: r SELECT, w UPDATE, a INSERT, d DELETE, D TRUNCATE, x REFERENCES, t TRIGGER, X EXECUTE,
 U USAGE, C CREATE, T TEMPORARY, c CONNECT. Source: PostgreSQL 15, src/backend/utils/adt/acl.c, catalog/aclchk.c.
@@ -43,17 +43,17 @@ if TYPE_CHECKING:
 
 Securable: TypeAlias = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
 Owned: TypeAlias = Securable | NamedObject
-"""What has an owner, but for extensions."""
+"""An object that has an owner, other than an extension."""
 
 ORDER: Final = "arwdDxtXUCTcsA"
-"""How the letters of a list are sorted."""
+"""The order of the letters in an access list."""
 _KINDS_OF_DEFAULTS: Final = {"r": "r", "S": "s", "f": "f", "n": "n", "d": "d", "T": "T"}
 OWNER_RIGHTS: Final = {kind: DEFAULTS[other][1] for kind, other in _KINDS_OF_DEFAULTS.items()}
-"""By kind of object, all its rights, which its owner has at first. The kinds are those of pg_default_acl."""
+"""All rights of each kind of object, which its owner has at first. The kinds are those of pg_default_acl."""
 PUBLIC_RIGHTS: Final = {kind: DEFAULTS[other][0] for kind, other in _KINDS_OF_DEFAULTS.items()}
 COLUMN_RIGHTS: Final = "arwx"
 OPEN_SCHEMAS: Final = ("public", "pg_catalog", "information_schema")
-"""Those that databases begin with, and that everybody may use."""
+"""The schemas that a new database has, and that everybody may use."""
 _MET_MAX: Final = 1000
 
 _KINDS: Final[dict[type, tuple[str, str]]] = {
@@ -80,7 +80,7 @@ def kind_of(found: Securable) -> str:
 
 
 def word_of(found: Owned) -> str:
-    """What messages call an object."""
+    """The word for an object's kind in messages."""
     if isinstance(found, Table) and found.query is not None:
         return "materialized view"
     return "procedure" if isinstance(found, Routine) and found.kind == "p" else _KINDS[type(found)][1]
@@ -112,7 +112,7 @@ def _united(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
 
 
 def rights_of(found: Securable, roles: Set[int]) -> set[str]:
-    """What these roles together may do with an object."""
+    """The combined rights of these roles on an object."""
     rights = _united(grants_of(found), roles)
     if READ_ALL_DATA in roles or WRITE_ALL_DATA in roles:
         if isinstance(found, Schema):
@@ -123,7 +123,7 @@ def rights_of(found: Securable, roles: Set[int]) -> set[str]:
 
 
 def column_rights(found: Table | View, attnum: int, roles: Set[int]) -> set[str]:
-    """What was granted to these roles on one column."""
+    """The rights granted to these roles on one column."""
     return _united(found.column_acls.get(attnum, ()), roles)
 
 
@@ -163,9 +163,9 @@ class Need(NamedTuple):
     oid: int
     right: str
     columns: frozenset[int] = frozenset()
-    """Those of the relation that it is needed on, if it is not there for all."""
+    """The columns on which the right is needed, if it was not granted on the whole relation."""
     role: int = 0
-    """Who needs it: the owner of the view that the object is used in; 0: who runs the statement."""
+    """The role that needs the right: the owner of the enclosing view, or 0 for the current user."""
 
 
 def denied(found: Securable, name: str = "") -> QueryError:
@@ -175,16 +175,16 @@ def denied(found: Securable, name: str = "") -> QueryError:
 
 @dataclass(slots=True, eq=False)
 class Access:
-    """What a role that is no superuser may do, as one catalog says."""
+    """The privileges of a role that is no superuser, under one catalog snapshot."""
 
     catalog: CatalogSnapshot
     role: Role
     roles: frozenset[int]
-    """Those whose rights it has."""
+    """The roles whose rights this role has."""
     path: tuple[str, ...] = ()
     """search_path, for what messages call an object."""
     _met: dict[int, tuple[Need, ...]] = field(default_factory=dict)
-    """By id(): what was found to be allowed."""
+    """The needs that have already been checked, by id()."""
 
     def check(self, needs: tuple[Need, ...]) -> None:
         """Raises: 42501 for the first right that is missing."""
@@ -252,7 +252,7 @@ class Access:
 
 
 def access_of(catalog: CatalogSnapshot, role: Role | None) -> Access | None:
-    """What limits a role; None: nothing does."""
+    """The `Access` that limits a role; None when nothing limits it."""
     if role is None:
         role = Role(0, "", login=False, checked=True)  # one that has gone has no rights
     return None if role.superuser else Access(catalog, role, memberships(catalog, role, inherited=True))

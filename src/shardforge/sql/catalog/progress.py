@@ -1,4 +1,4 @@
-"""How far long statements are, for the pg_stat_progress views. PURE."""
+"""The progress of long statements, for the pg_stat_progress views. PURE."""
 
 from __future__ import annotations
 

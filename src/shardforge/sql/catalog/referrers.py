@@ -1,4 +1,4 @@
-"""Which relations name an oid. A snapshot hands this on to the next, so that one DROP reads no other relations."""
+"""An index from an oid to the relations that name it. Snapshots pass it on, so a DROP reads no other relations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Referrers:
         self._users = {oid: frozenset(users) for oid, users in found.items()}
 
     def copy(self) -> Referrers:
-        """One that can be changed without changing this one."""
+        """An independent copy."""
         copy = Referrers(self.named, ())
         copy._users = self._users.copy()
         return copy

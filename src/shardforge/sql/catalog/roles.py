@@ -70,7 +70,7 @@ def as_it_was(role: Role) -> Role:
 
 
 def session_defaults(database: Database | None, role: Role) -> dict[str, str]:
-    """What ALTER DATABASE and ALTER ROLE have set for a session; what is set for the role there comes first."""
+    """A session's settings from ALTER DATABASE and ALTER ROLE. Those for the role in this database win."""
     if database is None:
         return role.settings
     settings = database.settings

@@ -1,4 +1,4 @@
-"""What a routine of the database's own consists of, beside its body."""
+"""The parts of a user-defined routine other than its body."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Parameter(msgspec.Struct, frozen=True):
 
 
 class Uses(msgspec.Struct, frozen=True):
-    """What a body written as SQL's standard has it cannot be without."""
+    """The objects that an SQL-standard routine body depends on."""
 
     relations: tuple[int, ...]
     columns: tuple[tuple[int, int], ...]
@@ -56,7 +56,7 @@ class Cast(msgspec.Struct, frozen=True):
 
 
 class Aggregate(msgspec.Struct, frozen=True):
-    """How an aggregate takes the rows one after the other."""
+    """The definition of a user-defined aggregate: its state and its functions."""
 
     transition: int
     """The function that makes a state and the arguments of a row the next state."""

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.routine_parts import Cast, Operator, Parameter
 from shardforge.sql.types.registry import find_type
 
 STORED_ROUTINE: Final = "pg_catalog.routine_"
-"""How stored text spells a function: this, its oid, and that of the type that the call returns."""
+"""Stored text spells a function as this prefix, its oid, and the oid of the call's result type."""
 INPUT_MODES: Final = ("i", "b", "v")
 OUTPUT_MODES: Final = ("o", "b", "t")
 POLYMORPHIC_ARRAYS: Final = {2277: 2283, 5078: 5077}
@@ -40,7 +40,7 @@ def outputs(routine: Routine) -> tuple[Parameter, ...]:
 
 
 def signature(routine: Routine) -> str:
-    """What no other routine of the schema may share."""
+    """A routine's name and input types, which are unique within its schema."""
     return f"{routine.name}({','.join(str(p.type_oid) for p in inputs(routine))})"
 
 
@@ -98,9 +98,9 @@ class RoutineIndex:
         self._by_id: dict[int, Known] = {}
         self._by_name: dict[str, list[Known]] = {}
         self._called: dict[int, Known] = {}
-        """Those that operators or casts call."""
+        """The routines that operators or casts call."""
         self.casts: Mapping[tuple[int, int], tuple[Known, Cast]] = {}
-        """By the types that they convert from and to."""
+        """User-defined casts, by source and target type."""
         self._apply((routine.id, routine) for routine in routines)
 
     def changed(self, changes: Iterable[tuple[int, Routine | None]]) -> RoutineIndex:
@@ -137,12 +137,12 @@ class RoutineIndex:
         return self._by_id.get(oid) if oid >= FIRST_USER_OID else None
 
     def stored(self, oid: int) -> Routine | None:
-        """What is stored of a function, also of one of PostgreSQL's own."""
+        """The stored descriptor of a function, which a built-in function may have too."""
         known = self._by_id.get(oid)
         return None if known is None else known.routine
 
     def descriptors(self) -> Iterator[Routine]:
-        """All that is stored."""
+        """The descriptors of all stored routines."""
         return (known.routine for known in self._by_id.values())
 
     def operators(self, name: str = "") -> list[tuple[Known, Operator]]:

@@ -23,7 +23,7 @@ class Rule(msgspec.Struct, frozen=True):
     instead: bool = False
     condition: str | None = None
     actions: tuple[str, ...] = ()
-    """None: NOTHING."""
+    """The rule's statements; empty for DO NOTHING."""
     enabled: str = "O"
     """pg_rewrite.ev_enabled: 'O' on, 'D' off, 'R' and 'A' for replicas, and always."""
     comment: str | None = None

@@ -132,7 +132,7 @@ class Change(NamedTuple):
 
 
 class CatalogSnapshot:
-    """What exists in one database (and which databases and roles exist), at one version."""
+    """The objects of one database, and all databases and roles, at one version."""
 
     __slots__ = (
         "_by_name",
@@ -392,7 +392,7 @@ class CatalogSnapshot:
 
     @property
     def parts(self) -> Parts:
-        """What stands in the descriptors of relations and domains."""
+        """The objects that live in the descriptors of relations and domains."""
         if self._parts is None:
             self._parts = Parts(self._relations.values(), self.domains())
         return self._parts
@@ -523,7 +523,7 @@ class CatalogSnapshot:
         return iter(self._schemas.values())
 
     def creation_schema(self, search_path: Sequence[str]) -> Schema:
-        """Where an unqualified CREATE puts its object: the path's first existing schema, else 3F000."""
+        """The schema for an unqualified CREATE: the first of the path that exists, else 3F000."""
         for name in search_path:
             schema = self.schema_by_name(name)
             if schema is not None and not name.startswith(TEMPORARY_PREFIX):
@@ -590,7 +590,7 @@ class FewRelations(CatalogSnapshot):
         self._listed = [known[oid] for oid in sorted(oids) if oid in known]
 
     def relations(self) -> Iterator[StoredRelation]:
-        """Those."""
+        """The listed relations."""
         return iter(self._listed)
 
     def sequences(self) -> Iterator[SequenceDescriptor]:

@@ -75,7 +75,7 @@ log = logging.getLogger("shardforge.catalog")
 
 _OID_BATCH: Final = 64
 PURGE_PAUSE_SECONDS: Final = 1.0
-"""How long dropped rows stay for those who read the past on other nodes: longer than they usually are behind."""
+"""The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
 
 _OPEN: Final = (Grant(0, "c", SUPERUSER), Grant(SUPERUSER, "CTc", SUPERUSER))
 TEMPLATES: Final = (
@@ -97,9 +97,9 @@ TEMPLATES: Final = (
         acl=_OPEN,
     ),
 )
-"""What CREATE DATABASE copies: template1 if nothing else is said."""
+"""The template databases. CREATE DATABASE copies template1 by default."""
 RECENT_CHANGES: Final = 256
-"""So many published changes are kept for nodes that have a copy of the catalog."""
+"""The number of published changes that are kept for nodes with a copy of the catalog."""
 
 SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
     Schema(id=oid, name=name, database_id=0) for name, oid in SYSTEM_SCHEMAS.items()
@@ -111,7 +111,7 @@ async def _at_once() -> None:
 
 
 class CatalogStore:
-    """What every session of the node shares: snapshots, oids, sequences, table locks."""
+    """The catalog state that all sessions of a node share: snapshots, oids, sequences and table locks."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class CatalogStore:
         self.building: dict[bytes, Transaction] = {}
         """Markers of storage that a DDL under way is filling: not to be removed before its transaction ends."""
         self.progress: dict[int, Progress] = {}
-        """By session, how far statements are that can be watched."""
+        """The progress of the statements that report it, by session."""
         self.purge_wanted = asyncio.Event()
         """Set when a committed DDL left something for `purge_dropped`, or one under way may leave it."""
         self.redefined: dict[int, int] = {}
@@ -145,7 +145,7 @@ class CatalogStore:
         self.term = 0
         """Names this leadership's catalog: `position` counts from its beginning."""
         self.position = 0
-        """How often changes were published."""
+        """The number of publications so far."""
         self.changing = 0
         """Commits under way after which it is published."""
         self._recent: deque[tuple[Change, ...]] = deque(maxlen=RECENT_CHANGES)
@@ -364,7 +364,7 @@ class CatalogStore:
         return self._current.get(snapshot.database.id, snapshot)
 
     def changes_since(self, position: int) -> list[Change] | None:
-        """What was published since a position, in order; None when that is too long ago."""
+        """The changes published since a position, in order; None when they are no longer kept."""
         missing = self.position - position
         if position < 0 or missing > len(self._recent):
             return None
@@ -454,7 +454,7 @@ async def _take_oids(transaction: Transaction) -> int:
 
 
 def _new_numbers(before: Table, now: Table) -> set[int]:
-    """Indexes that the table got or that were written anew, and its storage if that is another."""
+    """The ids of a table's new or rebuilt indexes, and of its storage if that has changed."""
     known = {index.number for index in before.indexes}
     found: set[int] = {index.id for index in now.indexes if index.number not in known}
     if now.storage_id != before.storage_id:

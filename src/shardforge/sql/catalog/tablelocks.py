@@ -56,7 +56,7 @@ def _bits(modes: Iterable[TableLockMode]) -> int:
 
 
 _CONFLICT_BITS: Final = [0, *(_bits(CONFLICTS[mode]) for mode in TableLockMode)]
-"""By mode."""
+"""The conflicting modes of each mode, as bits."""
 _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
 """The bit that covers all others."""
 _DEFINING: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
@@ -91,7 +91,7 @@ class _Waiter:
         self.mode = mode
         self.future = future
         self.outlasts: set[LockOwner] | None = None
-        """Of one that wants no lock: the holders whose end it waits for."""
+        """The holders whose end this waiter awaits, if it wants no lock itself."""
 
     def bars(self, mode: TableLockMode) -> bool:
         """Whether a later request has to wait behind it."""
@@ -108,7 +108,7 @@ class _TableState:
     def __init__(self) -> None:
         self.holders: dict[LockOwner, int] = {}
         self.counts = [0] * (len(TableLockMode) + 1)
-        """How many hold each mode."""
+        """The number of holders of each mode."""
         self.granted = 0
         """The modes that anybody holds."""
         self.queue: deque[_Waiter] = deque()
@@ -143,10 +143,10 @@ class TableLocks:
     def __init__(self) -> None:
         self._tables: dict[int, _TableState] = {}
         self.exclusive = 0
-        """So many tables are locked in ACCESS EXCLUSIVE mode: others may not even read them."""
+        """The number of tables locked in ACCESS EXCLUSIVE mode, which others may not even read."""
         self._waiting: dict[TxnId, LockOwner] = {}
         self.row_blockers: Callable[[TxnId], Iterable[TxnId]] = lambda txn: ()
-        """Whom a transaction waits for at a row lock."""
+        """Returns the transactions that a transaction waits for at a row lock."""
         self.loans = Loans()
 
     def is_open_to_writers(self, table: int) -> bool:
@@ -266,7 +266,7 @@ class TableLocks:
         return False
 
     def _blockers_anywhere(self, node: LockOwner | TxnId) -> Iterator[LockOwner | TxnId]:
-        """Whom an owner (or a transaction that waits at no table) waits for, at tables and rows."""
+        """The blockers, at tables and rows, of an owner or of a transaction that waits at no table."""
         if isinstance(node, LockOwner):
             yield from self.blockers(node)
             if node.transaction is None:

@@ -15,7 +15,7 @@ _BY_NAME: Final = 3752
 _BY_COLUMN: Final = 3753
 _SUPPRESSING: Final = 1291
 _MODIFIED: Final = 15770
-"""Of the extension moddatetime."""
+"""The oid of the function of the extension moddatetime."""
 _FUNCTIONS: Final = {
     "tsvector_update_trigger": _BY_NAME,
     "tsvector_update_trigger_column": _BY_COLUMN,

@@ -44,9 +44,9 @@ from shardforge.sql.types.registry import (
 from shardforge.storedtypes import ENUM_OIDS, RANGE_OIDS, RECORD_OIDS, ROW_OIDS, element_of
 
 STORED_DOMAIN: Final = "pg_catalog.domain_"
-"""How stored text spells a domain: this, its oid, and that of the type below it."""
+"""Stored text spells a domain as this prefix, its oid, and the oid of its base type."""
 STORED_FIELD: Final = re.compile(r"pg_catalog\.field_(\d+)_(\d+)_(\d+)_(-?\d+)")
-"""How stored text names a field, in quotes: by the composite type, and by its place, type and modifier."""
+"""Matches a quoted field name in stored text: the composite type, and the field's place, type and modifier."""
 _FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
 _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN, STORED_EXTENSION)
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
@@ -200,7 +200,7 @@ def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
 
 
 def domain_default(oid: int, catalog: CatalogSnapshot) -> str | None:
-    """What a column of a domain gets that has no default of its own; None for none, and for an array."""
+    """A domain's default, for columns that have none of their own; None if it has none, and for an array."""
     domain = catalog.domain_by_id(oid) if oid in DOMAIN_OIDS and oid % 2 == 0 else None
     return None if domain is None else domain.default
 

@@ -14,7 +14,7 @@ def booltext(value: bool) -> str:
 
 @implements("booland_statefunc")
 def booland(a: bool, b: bool) -> bool:
-    """Both."""
+    """Logical AND."""
     return a and b
 
 

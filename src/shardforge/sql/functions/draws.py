@@ -1,4 +1,4 @@
-"""What a transaction takes from sequences, from chance and from the clock, so that its replay can take the same.
+"""Records a transaction's sequence values, random values and clock readings, so that its replay gets the same.
 
 A client that was told `id = 17` notices a replay that inserts 49. The lost transaction never commits, and nobody else
 gets its values, so the replay may have them.
@@ -21,7 +21,7 @@ Draw: TypeAlias = tuple[int, int | bytes]
 
 
 class Draws:
-    """One session's."""
+    """The recorded values of one session."""
 
     __slots__ = ("_again", "began_us", "recorded", "recording")
 
@@ -30,7 +30,7 @@ class Draws:
         """Whether the session's transactions can be replayed."""
         self.recorded: list[Draw] = []
         self.began_us = 0
-        """When the transaction began that is being replayed; 0: there is none."""
+        """The start time of the transaction that is being replayed; 0 when there is none."""
         self._again: dict[int, deque[int | bytes]] = {}
 
     def record(self, source: int, value: int | bytes) -> None:

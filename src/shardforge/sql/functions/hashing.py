@@ -1,4 +1,4 @@
-"""hashint4, hashtext and their kin, for buckets and keys of advisory locks, and the hash of partitions.
+"""hashint4, hashtext and similar functions, for buckets and keys of advisory locks, and the hash of partitions.
 
 Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are those of little-endian machines.
 """
@@ -26,7 +26,7 @@ from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
 from shardforge.storedtypes import element_of, kind_of, range_of, subtype_of
 
 HASHED_AT_ONCE = 12 * 200
-"""Bytes between two breaths: a whole number of rounds."""
+"""The bytes hashed between two yields: a whole number of rounds."""
 _MASK = 0xFFFFFFFF
 _ALL: Final = (1 << 64) - 1
 _START = 0x9E3779B9 + 3923095
@@ -86,7 +86,7 @@ _JSON_OBJECT, _JSON_ARRAY = 0x2000000020000000, 0x4000000040000000
 
 
 def _plain_bytes(value: Any, kind: str) -> bytes | None:
-    """What is hashed of a value that is stored as `kind`; None for a kind with rules of its own."""
+    """The bytes to hash for a value that is stored as `kind`; None for a kind with rules of its own."""
     if kind in _WORDS:
         return (int(value) & _MASK).to_bytes(4, "little")
     if kind in _LONG_WORDS:
@@ -112,7 +112,7 @@ def _of_float(value: float, seed: int) -> int:
 
 
 def _of_numeric(value: Decimal, seed: int) -> int:
-    """Its digits in base 10,000 and the place of the first; the sign does not count."""
+    """Hash a numeric by its digits in base 10,000 and the place of the first. The sign does not count."""
     if not value.is_finite() or not value:
         return seed - value.is_finite()
     whole, _, fraction = f"{value.copy_abs():f}".partition(".")
@@ -129,7 +129,7 @@ def _of_network(value: bytes, seed: int) -> int:
 
 
 def _rotated(value: int) -> int:
-    """Both halves, each turned by one bit."""
+    """Rotate each 32-bit half left by one bit."""
     return value << 1 & 0xFFFFFFFEFFFFFFFE | value >> 31 & 0x100000001
 
 
@@ -188,7 +188,7 @@ _BY_TYPE: Final[dict[int, Callable[[Any, int], int]]] = {
 
 
 def hash_value(value: Any, oid: int, seed: int) -> int:
-    """What the hash function of a type's operator class gives, as `hash_bytes` does; 0 for NULL. Raises: 42883."""
+    """A value's hash by its type's operator class, seeded as in `hash_bytes`; 0 for NULL. Raises: 42883."""
     if value is None:
         return 0
     if oid in _BY_TYPE:

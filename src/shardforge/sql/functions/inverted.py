@@ -1,4 +1,4 @@
-"""What GIN indexes hold, and GiST ones over the same types: the terms of a value, and which terms a condition asks for.
+"""Operator classes of inverted indexes (GIN, and GiST over the same types): the terms of values and of conditions.
 
 An operator class gives the terms of an indexed value, and for each of its operators the question that the other operand
 puts: terms that a row must have, all or some of them. Rows found so are checked again by the condition itself, so a
@@ -35,7 +35,7 @@ class Term(NamedTuple):
 
 
 class Some(NamedTuple):
-    """At least `least` of several questions."""
+    """A question that at least `least` of its parts must pass."""
 
     least: int
     parts: tuple[Any, ...]
@@ -47,13 +47,13 @@ Ask: TypeAlias = Callable[[Any, Any], Question]
 
 
 def every(parts: Iterable[Question]) -> Question:
-    """All of them."""
+    """The conjunction of questions."""
     known = tuple(dict.fromkeys(part for part in parts if part is not None))
     return None if not known else known[0] if len(known) == 1 else Some(len(known), known)
 
 
 def either(parts: Iterable[Question]) -> Question:
-    """At least one of them."""
+    """The disjunction of questions."""
     known = tuple(dict.fromkeys(parts))
     return None if None in known else known[0] if len(known) == 1 else Some(1, known)
 
@@ -247,7 +247,7 @@ def _paths(path: str) -> list[str]:
 
 
 def _ltree_terms(path: str) -> Iterable[bytes]:
-    """Whatever it is below, and itself."""
+    """The terms of an ltree: its ancestors and the path itself."""
     return [*(b"a" + above.encode() for above in _paths(path)), _short(b"e" + path.encode())]
 
 
@@ -260,7 +260,7 @@ def _above(_context: Any, path: str) -> Question:
 
 
 def _matching(context: Any, query: str) -> Question:
-    """What is below the labels that a pattern begins with."""
+    """The question for paths below the plain labels that a pattern begins with."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
     return _below(context, ".".join(plain))
 

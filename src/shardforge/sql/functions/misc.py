@@ -1,4 +1,4 @@
-"""Functions of no family: pg_typeof, NULL counting, random UUIDs, sizes in words, names of types and functions.
+"""Miscellaneous functions: pg_typeof, NULL counting, random UUIDs, sizes in words, names of types and functions.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,uuid,format_type,ruleutils}.c.
 """
@@ -40,7 +40,7 @@ implements("pg_collation_for")(lambda name: name)  # the binder has put the answ
 
 @implements("pg_column_size", context=True, typed=True)
 def pg_column_size(arg_types: tuple[int, ...], result_type: int) -> Callable[[EvalContext, Any], int]:
-    """How many bytes PostgreSQL stores for a value, uncompressed; nearly, for arrays, jsonb and the like."""
+    """The uncompressed size that PostgreSQL stores for a value; approximate for arrays, jsonb and the like."""
     del result_type
     return lambda context, value: _stored_size(context, arg_types[0], value)
 

@@ -177,7 +177,7 @@ def _same_size(a: bytes, b: bytes, what: str) -> tuple[Network, Network]:
 
 @implements("inetnot")
 def inetnot(value: bytes) -> bytes:
-    """Each bit the other way."""
+    """The bitwise NOT of an address."""
     network = network_of(value)
     return network._replace(address=network.address ^ ((1 << network.width) - 1)).packed()
 
@@ -216,7 +216,7 @@ implements("int8pl_inet(bigint,inet)")(lambda count, value: inetpl(value, count)
 
 @implements("inetmi")
 def inetmi(a: bytes, b: bytes) -> int:
-    """How far apart two addresses are."""
+    """The difference between two addresses."""
     one, other = _same_size(a, b, "subtract")
     distance = one.address - other.address
     if not -(1 << 63) <= distance < 1 << 63:

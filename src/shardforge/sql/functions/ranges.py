@@ -53,7 +53,7 @@ def _themselves(value: Multirange) -> Parts:
 
 
 def parts_of(oid: int) -> Callable[[Any], Parts]:
-    """From a range or multirange to the ranges in it that are not empty."""
+    """A function that gives the non-empty ranges of a range or multirange."""
     return _themselves if range_of(oid) else _alone
 
 
@@ -261,7 +261,7 @@ def elem_contained_by(arg_types: tuple[int, ...], _result_type: int) -> Callable
 
 
 def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
-    """What is in both, in order."""
+    """The ranges that `a` and `b` have in common, in order."""
     one, other = 0, 0
     while one < len(a) and other < len(b):
         yield_point()
@@ -277,7 +277,7 @@ def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
 
 
 def difference(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
-    """What is in `a` and not in `b`, in order."""
+    """The ranges that are in `a` and not in `b`, in order."""
     at = 0
     for part in each(a):
         while at < len(b) and bounds.end(b[at]) < bounds.begin(part):

@@ -26,9 +26,9 @@ _PATTERNS: Final = ("AEXPR_LIKE", "AEXPR_ILIKE", "AEXPR_SIMILAR")
 _QUANTIFIED: Final = ("AEXPR_OP_ANY", "AEXPR_OP_ALL")
 _BOOLEAN: Final = {"OR_EXPR": _OR, "AND_EXPR": _AND, "NOT_EXPR": _NOT}
 _SUBSCRIPTED: Final = frozenset({"ColumnRef", "ParamRef"})
-"""What a subscript may follow without brackets; a scalar subquery brings its own."""
+"""The nodes that a subscript may follow without brackets. A scalar subquery brings its own."""
 _BRACKETED_BY_DEPARSER: Final = frozenset({"A_Indirection", "FuncCall", "A_Expr", "TypeCast", "RowExpr"})
-"""What the deparser itself puts into brackets before a subscript, even when no subscript follows."""
+"""The nodes that the deparser itself brackets before a subscript, even when no subscript follows."""
 
 
 def with_brackets(node: Any) -> Any:
@@ -62,7 +62,7 @@ def _term(node: Node) -> Node:
 
 
 def _level(node: Node) -> int:
-    """How tightly the outermost operator of an expression binds."""
+    """The precedence of an expression's outermost operator."""
     for kind, inner in node.items():
         if kind == "A_Expr":
             return _level_of_operator(inner)

@@ -51,7 +51,7 @@ Value = int | str
 
 @dataclass(frozen=True, slots=True)
 class Literal:
-    """Where a literal stands: byte offsets of itself and of a minus sign before it (-1: none)."""
+    """The byte offsets of a literal and of a minus sign before it (-1 for none)."""
 
     location: int
     minus: int
@@ -102,7 +102,7 @@ def _number(number: str) -> tuple[str, Value] | None:
 
 
 def literals(text: str) -> list[Literal]:
-    """Where the literals of a text that `lift` takes stand, in its order."""
+    """The positions of the literals in a text that `extract_literals` accepts, in order."""
     found = []
     ascii_only = text.isascii()
     for match in _tokens.finditer(text):

@@ -50,7 +50,7 @@ def _encoded(message: Any, node: Node) -> bytes:
 
 
 def _number(field: Any, value: Any) -> int:
-    """Of a truth value, of an enum's name, or of an integer, which may come as text."""
+    """The protobuf number for a boolean, an enum's name, or an integer, which may come as text."""
     is_name = field.enum_type is not None and isinstance(value, str)
     return int(field.enum_type.values_by_name[value].number if is_name else value)
 

@@ -23,7 +23,7 @@ INFORMATION_OIDS: Final = range(13208, 13220)
 """The functions of the schema `information_schema`, which are a source of their own."""
 INFORMATION_SCHEMA: Final = "information_schema"
 CORE: Final = frozenset({""})
-"""Only what is PostgreSQL's own; the names of extensions may stand beside it."""
+"""The sources when only built-in objects count. Callers add the names of extensions."""
 
 
 class ExtensionRow(NamedTuple):
@@ -83,19 +83,19 @@ class ProcRow(NamedTuple):
     prorettype: int
     proargtypes: tuple[int, ...]
     proallargtypes: tuple[int, ...]
-    """With output arguments, when there are any; else empty."""
+    """The types of all arguments when there are output arguments; else empty."""
     proargmodes: tuple[str, ...]
     proargnames: tuple[str, ...]
     defaults: tuple[str, ...]
 
     @property
     def pronargs(self) -> int:
-        """How many input arguments there are."""
+        """The number of input arguments."""
         return len(self.proargtypes)
 
     @property
     def pronargdefaults(self) -> int:
-        """How many of the last arguments have defaults."""
+        """The number of trailing arguments that have defaults."""
         return len(self.defaults)
 
 
@@ -164,7 +164,7 @@ class OpclassRow(NamedTuple):
     opcdefault: bool
     opckeytype: int
     extension: str = ""
-    """Whose it is; "" for PostgreSQL's own."""
+    """The extension that the row belongs to; "" for a built-in one."""
 
 
 class SettingRow(NamedTuple):
@@ -258,7 +258,7 @@ def unaccented() -> dict[str, str]:
 
 @cache
 def stop_words() -> dict[str, frozenset[str]]:
-    """By language, the words that text search leaves out."""
+    """The words that text search leaves out, by language."""
     rows = (line.partition("\t") for line in _lines("stop_words"))
     return {language: frozenset(words.split(" ")) for language, _, words in rows}
 

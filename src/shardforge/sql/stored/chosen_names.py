@@ -63,7 +63,7 @@ def column_labels(catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexC
 
 @lru_cache(maxsize=1024)
 def _expression_name(expression: str) -> str:
-    """What an output column of that expression is called, or `expr`."""
+    """The name of an output column for that expression, or `expr`."""
     name = column_name(parse_expression(expression))
     return "expr" if name == UNNAMED else name
 

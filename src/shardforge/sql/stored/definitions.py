@@ -150,7 +150,7 @@ class Definitions:
         return quote_qualified(schema, part.operator_class)
 
     def partition_key(self, table: Table) -> str | None:
-        """What stands behind PARTITION BY."""
+        """The text after PARTITION BY."""
         if table.partitioning is None:
             return None
         columns = []

@@ -1,4 +1,4 @@
-"""What the rows of a partition have in common, as a condition: pg_get_partition_constraintdef.
+"""The condition that all rows of a partition satisfy: pg_get_partition_constraintdef.
 
 Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_qual_for_list, get_qual_for_range).
 """

@@ -38,7 +38,7 @@ from shardforge.sql.types.registry import STORED_COMPOSITE
 
 Node = dict[str, Any]
 ROWS: Final = "*RULE*"
-"""What the subquery with the statement's rows is called."""
+"""The name of the subquery with the statement's rows."""
 WHOLE: Final = "whole"
 """Marks the row that is made of all columns of `old` or `new`, so that a stored rule has those of later too."""
 _ACTION: Final = "*ACTION*"
@@ -124,7 +124,7 @@ def _substituted(node: Any, alias: str, values: Mapping[str, Node]) -> Any:
 
 
 class StatementRows:
-    """What an INSERT, UPDATE or DELETE is about, as expressions over its own FROM.
+    """The rows that an INSERT, UPDATE or DELETE affects, as expressions over its own FROM.
 
     `old` and `new` have the columns of the relation with the rules, which the statement may name through views.
     """
@@ -163,7 +163,7 @@ class StatementRows:
         return self.with_ctes(select(values, self._from(self._written_var()), self._where()))
 
     def asked_back(self) -> Node | None:
-        """The same for its RETURNING, if it has one."""
+        """A query for the statement's RETURNING list, if it has one."""
         if "returningClause" not in self.node:
             return None
         return self.with_ctes(select(self.node["returningClause"]["exprs"], self._from(self._written_var())))
@@ -186,7 +186,7 @@ class StatementRows:
         return names
 
     def _upwards(self) -> Iterator[tuple[View, Table | View]]:
-        """Each view with the relation below it, the innermost first."""
+        """The views, each with the relation below it, the innermost first."""
         return zip(self._views[::-1], (self.relation, *self._views[::-1]), strict=False)
 
     @property

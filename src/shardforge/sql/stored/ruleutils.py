@@ -32,7 +32,7 @@ from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
 _BEFORE_CASE: Final = re.compile(" *\0")
-"""What stands where a CASE begins: PostgreSQL begins a line there."""
+"""Matches the mark before a CASE, where PostgreSQL begins a line."""
 
 
 def format_type(oid: int, typmod: int = -1) -> str:
@@ -74,7 +74,7 @@ def is_cast(expression: tree.Expression) -> bool:
 
 
 def cast_argument(expression: tree.Expression) -> tree.Expression:
-    """What a cast is applied to."""
+    """The operand of a cast."""
     if isinstance(expression, tree.Call):
         return expression.args[0]
     assert isinstance(expression, _CASTS), "only casts have a cast argument"
@@ -100,7 +100,7 @@ class _Printer:
     def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]]) -> None:
         self._columns = columns
         self._depth = 0
-        """How many CASE the expression stands in."""
+        """The number of CASE expressions around the current one."""
 
     def show(self, e: tree.Expression) -> str:
         match e:

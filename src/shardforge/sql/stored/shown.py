@@ -34,7 +34,7 @@ class Reader:
     catalog: CatalogSnapshot
     search_path: Sequence[str]
     settings: TypeSettings
-    """They decide how constants are written, and know the labels of enums."""
+    """The settings that decide how constants are written, and that know the labels of enums."""
 
     def relation_name(self, relation: Relation, *, qualified: bool = False) -> str:
         """A relation's name as SQL. `qualified`: with its schema in any case."""

@@ -1,4 +1,4 @@
-"""What a SQL type is, and what a family of types declares: the seam between the registry and the families.
+"""`SqlType` and `Codec`: the interface between the registry and the type modules.
 
 A family is one module of this package (`integers`, `floats`, `datetime`, `json`, ...) with a tuple `CODECS`, one
 `Codec` per type. The registry collects them; nothing else knows how a value looks as text, in PostgreSQL's binary
@@ -53,7 +53,7 @@ class TypeSettings(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StoredTextSettings:
-    """How values are written in the catalog, whatever a session has set: PostgreSQL's defaults, in UTC."""
+    """The settings for values stored as text in the catalog: PostgreSQL's defaults, in UTC, in every session."""
 
     timezone: str = "UTC"
     datestyle: str = "ISO, MDY"
@@ -74,7 +74,7 @@ Coercion: TypeAlias = Callable[[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class Codec:
-    """How values of one type are read, written, ordered and cut to a modifier.
+    """The functions that read, write and order the values of one type, and coerce them to a modifier.
 
     `input`, `output`, `receive` and `send` take the settings and give the function, so that a settings-free type costs
     one call a value: wrap its function in `plain`. `sort_key` is None when Python's order and equality of the values
@@ -94,7 +94,7 @@ class Codec:
     typmod_out: Callable[[int], str] | None = None
     display: Callable[[int], str] | None = None
     delimiter: str = ","
-    """What stands between such values in the text of an array."""
+    """The character that separates such values in an array literal."""
     modified_input: Callable[[TypeSettings, int], Input] | None = None
     """`input` under a typmod, for types whose texts mean something else then."""
 

@@ -14,7 +14,7 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 
 
 def enum_codec(oid: int) -> Codec:
-    """How values of one enum type are handled."""
+    """The codec of an enum type."""
 
     def reader(settings: TypeSettings) -> Input:
         session: Any = settings

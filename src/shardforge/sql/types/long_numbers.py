@@ -14,7 +14,7 @@ from shardforge.sql.types.boolean import WHITESPACE
 DIGITS_MAX: Final = 200_000
 """More than a numeric has, and than decide how a float is rounded."""
 _EXPONENT_DIGITS: Final = 10
-"""With more, an exponent outweighs the digits of any text."""
+"""An exponent with more digits than this outweighs the digits of any text."""
 
 _DIGITS: Final = re.compile(r"[0-9]*+")
 _ZEROS: Final = re.compile(r"[0.]*+")
@@ -22,7 +22,7 @@ _SIGN: Final = re.compile(r"[+-]?")
 
 
 def shortened(text: str) -> str:
-    """The same number, or one that is refused for the same reason; the beginning and end of what is no number."""
+    """A short text for the same number, or with the same error. Of a non-number, the beginning and end remain."""
     if len(text) <= DIGITS_MAX:
         return text
     text = sliced.stripped(text, WHITESPACE)

@@ -37,7 +37,7 @@ class Network(NamedTuple):
 
     @property
     def host_mask(self) -> int:
-        """Ones where the netmask has zeros."""
+        """The host mask: ones where the netmask has zeros."""
         return (1 << (self.width - self.length)) - 1
 
     def packed(self) -> bytes:
@@ -122,7 +122,7 @@ def parse_inet(text: str) -> bytes:
 
 
 def client_address(text: str | None) -> bytes | None:
-    """Where a client is, as an inet; None for one that has no address."""
+    """A client's address as an inet; None for a client without one."""
     found = _parse((text or "").partition("%")[0], is_cidr=False)
     return None if found is None else found.packed()
 

@@ -39,7 +39,7 @@ _WORDS = {
 }
 _NUMBER = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE]([+-]?[0-9]+))?")
 _PLAIN = re.compile(r"[+-]?[0-9]{1,100}(?:\.[0-9]{1,100})?")
-"""What most numbers look like: nothing about them needs a closer look."""
+"""The common form of a number, which needs no further checks."""
 
 
 def overflow() -> QueryError:
@@ -72,7 +72,7 @@ def scale_of(value: Decimal) -> int:
 
 @lru_cache(maxsize=1024)
 def quantum(scale: int) -> Decimal:
-    """One unit of the last of `scale` digits after the point."""
+    """The value of one unit in the last of `scale` decimal places."""
     return Decimal((0, (1,), -scale))
 
 

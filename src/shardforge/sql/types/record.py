@@ -28,7 +28,7 @@ from shardforge.storedtypes import RECORD_OIDS
 _QUOTED = re.compile(r'["\\(),\s]')
 _PLAIN = re.compile(r'[^"\\,)]{1,8192}')
 FIELD_LENGTH_MAX = 1 << 27
-"""Each level of nesting doubles the quotes, so a deep record's text grows without bound."""
+"""The limit on a field's text. Each level of nesting doubles the quotes, so it could grow without bound."""
 
 
 def field_types(value: Sequence[Any]) -> tuple[int, ...]:
@@ -168,7 +168,7 @@ def _declared_types(settings: TypeSettings, oid: int) -> tuple[int, ...]:
 
 
 def composite_codec(oid: int) -> Codec:
-    """How values of one composite type are handled."""
+    """The codec of a composite type."""
 
     def fields(settings: TypeSettings) -> tuple[tuple[str, int, int], ...]:
         return composite_fields(settings, oid)

@@ -99,7 +99,7 @@ class _ByClass(Alphabet):
 
 
 def _edges(members: Ranges) -> list[int]:
-    """Where a set begins and stops, in turn."""
+    """The code points at which a set's ranges begin and stop, alternating."""
     return [edge for low, high in members for edge in (low, high + 1)]
 
 

@@ -12,7 +12,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
 
 _COMMENT = r"(\\.|\[\^?\]?(?:\[:.*?:\]|\[\..*?\.\]|\[=.*?=\]|\\.|[^\]])*+\])|\(\?#[^)]*\)"
-"""In the group: what only looks like a comment, in an escape or brackets."""
+"""Matches a comment. The group captures text that only looks like one, in an escape or in brackets."""
 _COMMENTS = re.compile(_COMMENT, re.DOTALL)
 _LAYOUT = re.compile(rf"{_COMMENT}|#[^\n]*|\s", re.DOTALL)
 

@@ -24,7 +24,7 @@ from shardforge.sql.types.regex_options import Flags, without_comments
 
 REPEAT_MAX = 255
 LONGER, SHORTER = 1, 2
-"""What a part prefers to match."""
+"""A part's preference for the longer or the shorter match."""
 _NEWLINE: Final = (0x0A, 0x0A)
 _NAMES_LETTERS: Final = re.compile(r"\\[wWmMyY]|\[:")
 _MANY = 1000
@@ -83,7 +83,7 @@ class Node:
     longest: int | None
     """Lengths that it can match; None is unbounded."""
     greedy: bool | None = None
-    """Its preference: longest (True), shortest (False), or none of its own."""
+    """The part's preference: longest (True), shortest (False), or none of its own."""
     literal: str | None = None
     capturing: bool = False
     mixed: bool = False
@@ -97,11 +97,11 @@ class Node:
     first: str | None = None
     """The only character that it can begin with, if there is one."""
     choices: int = 0
-    """How often a matcher that tries has to choose."""
+    """The number of choices that a backtracking matcher has to make."""
     group: int = 0
-    """Its number, if it is a capturing group."""
+    """The number of a capturing group."""
     branches: Branches = ()
-    """Its parts; those inside, if it is a group."""
+    """The branches inside a group."""
     reference: int = 0
     """The group that it names, if it is a backreference."""
 
@@ -427,7 +427,7 @@ def _all_but(members: Ranges) -> str:
 
 
 def _cases(char: str) -> set[int]:
-    """What a character matches without regard to case. One in title case does not match itself, as in PostgreSQL."""
+    """The code points that a character matches ignoring case. Title case does not match itself, as in PostgreSQL."""
     return {ord(letters.lower(char)), ord(letters.upper(char))}
 
 

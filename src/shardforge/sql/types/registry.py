@@ -113,15 +113,15 @@ _NAMED = {t.name: t for t in _TYPES.values() if t.oid not in pgdata.EXTENSION_OI
 _OF_EXTENSIONS = {t.name: t for t in _TYPES.values() if t.oid in pgdata.EXTENSION_OIDS}
 
 _WITHOUT_LENGTH = {oids.BPCHAR: "bpchar", oids.BIT: '"bit"'}
-"""How these are written when they have no length; by their usual names it would be 1."""
+"""The names of these types without a length. Their usual names would imply length 1."""
 STORED_ENUM = "pg_catalog.enum_"
-"""How stored text, which outlives renames, spells an enum type: this and its oid."""
+"""Stored text spells an enum type as this prefix and its oid, so it survives renames."""
 STORED_RANGE = "pg_catalog.range_"
-"""The same for a range or multirange type."""
+"""The prefix of a range or multirange type in stored text."""
 STORED_COMPOSITE = "pg_catalog.composite_"
-"""The same for a composite type."""
+"""The prefix of a composite type in stored text."""
 UNNAMED = "???"
-"""What a type is called that only a catalog knows the name of."""
+"""The placeholder name of a type whose real name only a catalog knows."""
 FIRST_ROW_TYPE = 16384
 """Types from this oid on are the row types of tables and views: records whose fields the catalog knows."""
 
@@ -266,7 +266,7 @@ def is_array(oid: int) -> bool:
 
 @cache
 def codec(oid: int) -> Codec:
-    """How values of the type are handled; 0A000 for a type that is not supported."""
+    """The codec of a type; 0A000 for a type that is not supported."""
     sql_type = type_by_oid(oid)
     made: Codec
     if is_array(oid):

@@ -128,7 +128,7 @@ _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 
 
 def members_of(tree: dict[str, JsonTree]) -> Iterable[tuple[str, JsonTree]]:
-    """`tree.items()`, with a breath now and then."""
+    """`tree.items()`, yielding now and then."""
     return tree.items() if len(tree) <= ROWS or is_long(tree) else each(list(tree.items()))
 
 

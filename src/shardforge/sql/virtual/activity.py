@@ -1,4 +1,4 @@
-"""Who is connected and what they hold: pg_stat_activity, pg_locks, pg_settings, prepared statements, cursors, zones."""
+"""Views of sessions: pg_stat_activity, pg_locks, pg_settings, prepared statements, cursors and time zones."""
 
 from __future__ import annotations
 

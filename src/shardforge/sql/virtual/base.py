@@ -104,7 +104,7 @@ LASTING: Final = frozenset({"pg_class"})
 LASTING_MAX: Final = 4
 
 _lasting: dict[tuple[str, int], list[tuple[Any, ...]]] = {}
-"""Their rows, by the snapshot's version; the latest few."""
+"""Cached rows by table and snapshot version. Only the latest few are kept."""
 
 
 def _generator(make: Make, columns: tuple[Column, ...], lasting: str) -> Any:

@@ -95,7 +95,7 @@ def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
 
 
 def _inherited(snapshot: CatalogSnapshot, parent: int) -> Record:
-    """What tells that a partition's key came with an index of its table."""
+    """The columns that mark a partition's key as inherited from an index of its parent."""
     above = snapshot.relation_by_id(parent) if parent else None
     if not isinstance(above, IndexRelation) or not above.index.constraint_oid:
         return {}

@@ -54,7 +54,7 @@ def pg_namespace(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_init_privs")
 def pg_init_privs(ctx: VirtualContext) -> Iterator[Record]:
-    """What schemas begin with: pg_dump leaves out the privileges that are still so."""
+    """The initial privileges of schemas. pg_dump leaves out those that are unchanged."""
     for name in OPEN_SCHEMAS:
         schema = ctx.snapshot.schema_by_name(name)
         if schema is not None:
@@ -93,7 +93,7 @@ def pg_extension(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_available_extensions")
 def pg_available_extensions(ctx: VirtualContext) -> Iterator[Record]:
-    """What CREATE EXTENSION takes."""
+    """The extensions that CREATE EXTENSION accepts."""
     yield {"name": "plpgsql", "default_version": "1.0", "installed_version": "1.0", "comment": _PLPGSQL}
     for known in pgdata.extensions().values():
         installed = ctx.snapshot.extensions.named(known.name)

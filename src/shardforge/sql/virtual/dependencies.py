@@ -114,7 +114,7 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _type_depends(ctx: VirtualContext) -> Iterator[Record]:
-    """What types and casts are made of, which has to be there before them."""
+    """The dependencies of types and casts."""
     for known in ctx.snapshot.types():
         yield _depends(TYPE, known.id, NAMESPACE, known.schema_id, "n")
     for composite in ctx.snapshot.user_types.composites():
@@ -154,14 +154,14 @@ def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own_table: int = 0) -> Iterator[Record]:
-    """What the query of a view or policy names. A policy's `own_table` counts only by its columns."""
+    """The dependencies of a view's or policy's query. A policy's `own_table` counts only by its columns."""
     relations = tuple(used for used in query.depends_on if used != own_table)
     others = (*query.depends_on_types, *query.depends_on_routines)
     return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others))
 
 
 def _uses(ctx: VirtualContext, classid: int, oid: int, uses: Uses) -> Iterator[Record]:
-    """What a definition names. A relation is listed as a whole only if none of its columns is."""
+    """The dependencies of a definition. A relation is listed as a whole only if none of its columns is."""
     with_columns = {relation for relation, _ in uses.columns}
     for relation, column in (*uses.columns, *((one, 0) for one in uses.relations if one not in with_columns)):
         yield _depends(classid, oid, CLASS, relation, "n", refsub=column)
@@ -235,7 +235,7 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
 
 
 def _partition_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
-    """What a partitioned table has for its key, and a partition or child for its table."""
+    """The dependencies of a partitioned table on its key, and of a partition or child on its parent."""
     for part in () if table.partitioning is None else table.partitioning.columns:
         yield _depends(CLASS, table.id, CLASS, table.id, "i", sub=part.column_id)
     if table.bound is not None:

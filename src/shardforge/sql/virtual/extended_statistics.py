@@ -14,7 +14,7 @@ from shardforge.sql.virtual.indexes import vector
 
 @rows_of("pg_statistic_ext")
 def pg_statistic_ext(ctx: VirtualContext) -> Iterator[Record]:
-    """Each of them."""
+    """One row for each extended statistics object."""
     for found in objects(ctx.snapshot, ExtendedStatistics):
         yield {
             "oid": found.id,

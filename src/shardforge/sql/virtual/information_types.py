@@ -1,4 +1,4 @@
-"""How the views of information_schema describe a type: its name, schema, length, precision and collation.
+"""The name, schema, length, precision and collation of a type, as the views of information_schema show them.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql (_pg_char_max_length and its kin).
 """

@@ -16,7 +16,7 @@ from shardforge.sql.virtual.indexes import vector
 
 @rows_of("pg_partitioned_table")
 def pg_partitioned_table(ctx: VirtualContext) -> Iterator[Record]:
-    """How each partitioned table is cut."""
+    """The partition key of each partitioned table."""
     for table in ctx.snapshot.tables():
         if table.partitioning is None:
             continue

@@ -34,7 +34,7 @@ def pg_policy(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_policies")
 def pg_policies(ctx: VirtualContext) -> Iterator[Record]:
-    """The same by names."""
+    """The policies, with names in place of oids."""
 
     def shown(query: View | None) -> str | None:
         return None if query is None else policy_text(reader_of(ctx), query, Style())

@@ -65,7 +65,7 @@ TABLES: Final[dict[type, int]] = {
     SearchConfiguration: SEARCH_CONFIGURATION,
     SearchDictionary: SEARCH_DICTIONARY,
 }
-"""Where such objects are rows."""
+"""The oid of the catalog table that lists each kind of object."""
 
 
 @cache
@@ -402,20 +402,20 @@ def pg_sequence(ctx: VirtualContext) -> Iterator[Record]:
 
 
 class Meaning(NamedTuple):
-    """What binding a view's query tells."""
+    """The facts learned by binding a view's query."""
 
     targets: str
-    """What its columns come from, as a node tree has it: PostgREST finds foreign keys behind views there."""
+    """The origins of its columns, as a node tree. PostgREST finds the foreign keys behind views there."""
     keys: frozenset[int]
     """The constraints of primary keys without which its GROUP BY would name too few columns."""
 
 
 _MEANINGS: Final[dict[tuple[int, int, int], Meaning]] = {}
-"""By database, view and version. As long as the process."""
+"""The cache of meanings by database, view and version. It lasts as long as the process."""
 
 
 def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
-    """What a view's query means."""
+    """Bind a view's query, or take its `Meaning` from the cache."""
     snapshot = ctx.snapshot
     known = _MEANINGS.get((snapshot.database.id, oid, view.version))
     if known is not None:

@@ -29,7 +29,7 @@ def pg_ts_config(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_ts_config_map")
 def pg_ts_config_map(ctx: VirtualContext) -> Iterator[Record]:
-    """Which dictionaries a kind of token goes to."""
+    """The dictionaries for each kind of token."""
     for found in objects(ctx.snapshot, SearchConfiguration):
         for mapping in found.mappings:
             for place, dictionary in enumerate(mapping.dictionaries, 1):
@@ -53,7 +53,7 @@ def pg_ts_dict(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_ts_parser")
 def pg_ts_parser(ctx: VirtualContext) -> Iterator[Record]:
-    """The one parser."""
+    """The only text search parser."""
     functions = {
         "prsstart": "prsd_start",
         "prstoken": "prsd_nexttoken",

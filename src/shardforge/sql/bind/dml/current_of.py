@@ -20,7 +20,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
 _PREFIX: Final = "\0key "
-"""What such a column's name begins with, which no statement can write; the table's oid follows."""
+"""The prefix of a key column's name, which no statement can write. The table's oid follows it."""
 _KEY_OF: Final = 1294
 """currtid2(text, tid), which is asked for a part of the key instead."""
 _SYSTEM: Final = {"ctid": (-1, oids.TID), "tableoid": (-6, oids.OID)}
@@ -74,7 +74,7 @@ class Places:
         self._count = len(self._tables)
         self._row: Sequence[Any] | None = None
         self.columns = columns[: len(columns) - self._count]
-        """What readers see."""
+        """The columns that the cursor's readers see."""
 
     def __bool__(self) -> bool:
         return bool(self._tables)

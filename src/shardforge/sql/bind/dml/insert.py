@@ -492,7 +492,7 @@ def _matches(
     wanted: list[Expression],
     ids: dict[int, ColumnId],
 ) -> tuple[tuple[Param, Const], ...] | None:
-    """What parameters must be for the index to be the one that is meant; None when it is not."""
+    """The parameter values under which the index is the one that is meant; None when it never is."""
     if {part.column_id for part in index.columns if part.expression is None} != plain:
         return None
     own = [
@@ -517,7 +517,7 @@ def _matches(
 
 
 def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
-    """What the parameters in `wanted` must be for it to equal `part`; None when nothing makes it so."""
+    """The parameter values under which `wanted` equals `part`; None when there are none."""
     if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
         below = wanted
         while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text

@@ -125,7 +125,7 @@ class _Rows:
         self._scope = scope
         self._subquery: tuple[Subquery, tuple[OutputColumn, ...]] | None = None
         self._items: list[Any] = []
-        """Of the last ROW(...): nodes, and the columns that `t.*` stands for."""
+        """The items of the last ROW(...): nodes, and the columns that `t.*` stands for."""
 
     def part(self, node: Node) -> Any:
         """The node or expression for one column of a multiple assignment."""

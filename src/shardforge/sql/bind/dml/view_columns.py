@@ -1,4 +1,4 @@
-"""Which views can be written through, and which column below each of their columns stands for. PURE.
+"""Decides which views are updatable, and maps their columns to the columns below. PURE.
 
 A view can be written through when it shows rows of one table, or of another such view, one for one.
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (view_query_is_auto_updatable, relation_is_updatable).
@@ -78,7 +78,7 @@ _CLAUSES: Final = (
 
 
 def reason_against(select: Node) -> str:
-    """Why a view with this query cannot be written through; \'\' when it can."""
+    """The reason why a view with this query is not updatable; '' when it is."""
     for clause, reason in _CLAUSES:
         if clause in select:
             return reason
@@ -114,7 +114,7 @@ def _kinds_called(node: Any) -> set[str]:
 def writable_events(
     catalog: CatalogSnapshot, relation: Table | View, columns: Collection[str] | None = None, *, triggers: bool = False
 ) -> set[str]:
-    """Which of 'i' INSERT, 'u' UPDATE and 'd' DELETE a relation takes: by itself, by rules, or by `triggers` too.
+    """The events that a relation accepts ('i' INSERT, 'u' UPDATE, 'd' DELETE): itself, by rules, or by `triggers`.
 
     `columns`: one of these has to be written; None: any.
     """
@@ -204,7 +204,7 @@ def plain_name(node: Node) -> str | None:
 
 
 def sources(view: View, below: Table | View) -> dict[str, str]:
-    """For each column of the view that is a plain column of the relation below, the name that it has there."""
+    """Map each view column that is a plain column of the relation below to its name there."""
     select, own = select_of(view), [column.name for column in shown_columns(below)]
     known = dict(zip(source_names(select, own)[1], own, strict=True))
     pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)

@@ -37,7 +37,7 @@ NOT_STORED: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class ChangeTarget:
-    """What a statement changes: a stored table, or a view whose triggers do it, and the views through which that is
+    """The target of a change: a stored table or a view with triggers, and the views through which it is
     named, the innermost first."""
 
     table: Table
@@ -100,7 +100,7 @@ class ChangeTarget:
         return row
 
     def conditions(self, scope: Scope, row: Visible) -> list[Expression]:
-        """What the views ask of their rows."""
+        """The WHERE conditions of the views."""
         found = []
         for view in self.views:
             row, condition = _through(scope, view, row)
@@ -109,7 +109,7 @@ class ChangeTarget:
         return found
 
     def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
-        """What a new row must fulfil for WITH CHECK OPTION; a CASCADED one is about the views below too."""
+        """The tests of WITH CHECK OPTION for a new row. A CASCADED option covers the views below too."""
         checks: list[RowTest] = []
         below: list[RowTest] = []
         for view in self.views:

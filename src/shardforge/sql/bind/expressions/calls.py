@@ -174,7 +174,7 @@ def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, locat
 
 
 def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) -> Expression | None:
-    """What `row.name` means where the row has no column of that name: a function of the row; None for none."""
+    """Bind `row.name` as a function of the row, where the row has no such column; None if there is no function."""
     found = resolve(scope, (name,), (row.type,), (), expand=True)
     if not isinstance(found, FunctionCandidate) or found.row.prokind != "f":
         return None

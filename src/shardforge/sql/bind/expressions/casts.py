@@ -135,7 +135,7 @@ def _read_by_settings(target: int) -> bool:
 
 
 def depends_on_now(target: int, text: Any) -> bool:
-    """Whether a literal's text may name a moment such as 'today', to be asked anew by each statement."""
+    """Whether a literal's text may name a moment such as 'today', which each statement must evaluate again."""
     return target in _DATETIMES and isinstance(text, str) and any(word in text.lower() for word in _MOMENTS)
 
 
@@ -477,7 +477,7 @@ def choose_common_type(
 def coerce_to_common(
     scope: Scope, expression: Expression, target: int, construct: str, location: int | None
 ) -> Expression:
-    """One part of a construct as the common type."""
+    """Coerce one part of a construct to the common type."""
     if expression.type == target:
         return expression
     if not can_coerce(expression.type, target):

@@ -1,4 +1,4 @@
-"""Which type converts to which, and how: the type lattice of PostgreSQL, on oids alone. PURE.
+"""PostgreSQL's rules for which type converts to which, and how. They work on oids alone. PURE.
 
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (find_coercion_pathway, can_coerce_type,
 select_common_type), chapter 10.
@@ -19,7 +19,7 @@ from shardforge.storedtypes import RANGE_OIDS, range_of
 
 
 class Coercion(enum.IntEnum):
-    """In what situation a conversion is wanted; each allows what those before it allow."""
+    """The context of a conversion. Each allows all that the contexts before it allow."""
 
     IMPLICIT = 0
     ASSIGNMENT = 1
@@ -27,7 +27,7 @@ class Coercion(enum.IntEnum):
 
 
 class Pathway(NamedTuple):
-    """How a conversion is done: 'none', 'relabel', 'function' (with `function`, a pg_proc oid), 'io' or 'array'."""
+    """The method of a conversion: 'none', 'relabel', 'function' (with `function`, a pg_proc oid), 'io' or 'array'."""
 
     kind: str
     function: int = 0
@@ -62,7 +62,7 @@ def element_of(oid: int) -> int:
 
 
 def part_of(oid: int) -> int:
-    """What a subscript gives: an array's element, or a coordinate or corner of a geometric value; else 0."""
+    """The type that a subscript gives: an array's element, or a shape's coordinate or corner; else 0."""
     found = find_type(oid)
     return found.element if found is not None and found.category == "G" else element_of(oid)
 
@@ -80,7 +80,7 @@ def array_type_of(oid: int) -> int:
 
 @lru_cache(maxsize=8192)
 def pathway(target: int, source: int, context: Coercion) -> Pathway:
-    """How a value of `source` becomes one of `target` in this context."""
+    """The method by which a value of `source` converts to `target` in this context."""
     if target == source:
         return RELABEL
     row = pgdata.casts().get((source, target))

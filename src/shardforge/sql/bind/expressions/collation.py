@@ -35,7 +35,7 @@ _OF_KEYS: Final = {
     **dict.fromkeys((742, 1051, 657, 244, 251), _GREATER),
     **dict.fromkeys((743, 1052, 658, 243, 250), _GREATER_EQUAL),
 }
-"""By the comparisons of text, character and name: those of their keys."""
+"""Maps the comparisons of text, character and name to those of their sort keys."""
 _EXPRESSIONS: Final = frozenset(EXPRESSIONS)
 _MERGING: Final = (tree.Call, tree.AggregateCall, tree.ScalarArrayOp, tree.Case, tree.Coalesce, tree.ArrayExpr)
 """Expressions whose arguments must agree on one collation."""
@@ -59,7 +59,7 @@ COLLATION_FOR: Final = 3162
 
 
 def ordered(bound: Any, shared: Shared) -> Any:
-    """What was bound, with texts in the order of their collations. Raises: 42P21, 42P22, 0A000."""
+    """Rewrite a bound tree so that texts sort by their collations. Raises: 42P21, 42P22, 0A000."""
     if not shared.by_language:
         return bound
     ordering = _Ordering(bound, shared)
@@ -74,13 +74,13 @@ class _Ordering:
         self._known = {column: _Collation(1, frozenset({name})) for column, name in shared.collations.items()}
         self._shared = shared
         self._sources: dict[ColumnId, tuple[Expression | ColumnId, ...]] = {}
-        """Where the columns of subqueries have their values from."""
+        """The sources of the values of each subquery column."""
         for node in nodes(bound):
             for column, sources in _made(node):
                 self._sources[column] = tuple(sources)
 
     def apply(self, value: Any) -> Any:
-        """Any part of the tree, with keys where order decides."""
+        """Rewrite any part of the tree to use sort keys where order decides."""
         if type(value) is tuple:
             items = tuple([self.apply(item) for item in value])
             return items if any(a is not b for a, b in zip(items, value, strict=True)) else value
@@ -100,7 +100,7 @@ class _Ordering:
         return made if change is None else change(made)
 
     def _change(self, node: Any) -> Any:
-        """What becomes of a node in which the order of a language decides, or which texts are equal."""
+        """The rewrite of a node whose result depends on a collation's order or equality."""
         self._check_conflicts(node)
         loose = change_of(node, self._loose, self._shared.new_column)
         if loose is not None:

@@ -125,7 +125,7 @@ def _bare(scope: Scope, name: str, location: int) -> Expression:
 
 
 def _or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
-    """What a name means in the body of a routine: the column, or the variable. Raises 42702."""
+    """Resolve a name in a routine's body to the column or to the variable. Raises 42702."""
     variables = scope.shared.env.variables
     if variables is None or scope.shared.silent or (column is not None and variables.preferred == "column"):
         return column
@@ -400,7 +400,7 @@ def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
 
 
 def _written(scope: Scope, qualifier: list[str], visible: Visible, column: RangeColumn) -> list[str]:
-    """How a column that `*` stands for can be named."""
+    """A name for a column that `*` stands for."""
     if qualifier:
         return [*qualifier, column.name]
     uses = scope.shared.env.names

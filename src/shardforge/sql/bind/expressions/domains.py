@@ -62,7 +62,7 @@ def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
 
 
 def storable(shared: Shared, value: Expression, domain: int) -> Expression:
-    """As `in_domains`. Any composite value must also have the fields that its type has now: it may be older than
+    """Coerce a value for storing, as `in_domains` does. A composite value is checked too: it may be older than
     an ALTER TYPE."""
     if value.type in RECORD_OIDS:
         value = _field_checks(shared, value)

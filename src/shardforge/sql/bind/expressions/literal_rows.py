@@ -145,7 +145,7 @@ def _converted(values: Sequence[Value], conversions: Mapping[type, Conversion | 
 
 
 def _conversion(scope: Scope, source: int, target: int, typmod: int, context: Coercion) -> Conversion | None:
-    """How the value of a literal becomes the target's; None: it is that already. Raises: _NotPlainError."""
+    """The conversion of a literal's value to the target type; None if it needs none. Raises: _NotPlainError."""
     steps: list[Conversion] = []
     settings = scope.shared.env.settings
     if source == oids.UNKNOWN:

@@ -193,7 +193,7 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
 
 
 def _collation(shared: Shared, node: Node, location: int | None) -> str:
-    """What is kept of the collation that a COLLATE clause names. Raises: 42704."""
+    """The stored reference to the collation that a COLLATE clause names. Raises: 42704."""
     try:
         found = collation_named(shared.catalog, strings(node["collname"]), shared.env.search_path)
     except QueryError as error:

@@ -1,4 +1,4 @@
-"""What follows from collations that are not deterministic: texts are equal though their characters differ. PURE.
+"""Rewrites for nondeterministic collations, under which texts with different characters can be equal. PURE.
 
 Wherever equality decides, sort keys take the place of the texts. What asks for more than that is refused, as much of it
 is by PostgreSQL.
@@ -22,7 +22,7 @@ _EQUAL, _UNEQUAL = 1948, 1953
 """The comparisons of bytea."""
 _BYTEA_ARRAY: Final = 1001
 _OF_KEYS: Final = dict.fromkeys((67, 1048, 62, 240, 247), _EQUAL) | dict.fromkeys((157, 1053, 659, 245, 252), _UNEQUAL)
-"""By the comparisons of text, character and name: those of their keys."""
+"""Maps the comparisons of text, character and name to those of their sort keys."""
 _MIN: Final = {oids.BPCHAR: 2245}
 _MIN_OF_TEXT: Final = 2145
 
@@ -33,7 +33,7 @@ _PATTERNS: Final = {
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with"), _SEARCHES),
     **dict.fromkeys(("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null"), _SEARCHES),
 }
-"""What PostgreSQL has not either, by the sources of functions."""
+"""The pattern operations that PostgreSQL refuses too, by the prosrc of their functions."""
 _REFUSED: Final = frozenset(
     f"{kind}_{operator}" for kind in ("array", "record") for operator in ("eq", "ne", "position", "positions")
 ) | {
@@ -55,14 +55,14 @@ Change: TypeAlias = Callable[[Any], Any]
 
 
 def key(text: Expression, locale: str) -> tree.CollationKey:
-    """What is compared in place of a text, or of an array of them. Raises: 0A000 for a row."""
+    """The sort key that is compared in place of a text, or of an array of texts. Raises: 0A000 for a row."""
     if text.type == oids.RECORD or is_row_type(text.type):
         raise _unsupported("comparing rows")
     return tree.CollationKey(text, locale, _BYTEA_ARRAY if is_array(text.type) else oids.BYTEA)
 
 
 def change_of(node: Any, locale_of: Locale, new_column: Callable[[], ColumnId]) -> Change | None:
-    """What becomes of a node in which equality decides; None: nothing. Raises: 0A000."""
+    """The rewrite of a node whose result depends on equality; None if it needs none. Raises: 0A000."""
     match node:
         case tree.Call():
             return _call(node, locale_of(node.args))

@@ -163,7 +163,7 @@ def make_equality(
 
 
 _WITH_SCHEMA = frozenset({"AEXPR_OP", "AEXPR_OP_ANY", "AEXPR_OP_ALL", "AEXPR_LIKE", "AEXPR_ILIKE"})
-"""What can be written as OPERATOR(schema.name)."""
+"""The kinds of A_Expr that can be written as OPERATOR(schema.name)."""
 
 
 @binds("A_Expr")

@@ -42,7 +42,7 @@ def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
     non_array = False
     compatible: list[int] = []
     ranges: dict[bool, int] = {}
-    """By whether it is one of the anycompatible family: the range type."""
+    """The range type for anycompatiblerange (True) and for anyrange (False)."""
     for given, wanted in zip(actual, declared, strict=True):
         if wanted in _ELEMENTS:
             non_array |= wanted == oids.ANYNONARRAY
@@ -107,12 +107,12 @@ def _common(types: Sequence[int]) -> int | tuple[int, int]:
 
 
 class _Solution:
-    """What each family of polymorphic types stands for."""
+    """The actual types that the polymorphic types of one call stand for."""
 
     def __init__(self, actual: Sequence[int], declared: Sequence[int]) -> None:
         self.element = self.array = self.compatible = 0
         self.ranges: dict[bool, int] = {}
-        """By whether it is one of the anycompatible family: the range type."""
+        """The range type for anycompatiblerange (True) and for anyrange (False)."""
         self._non_array = self._enum = False
         self._unknowns = False
         self._solve_elements(actual, declared)

@@ -1,4 +1,4 @@
-"""Which operator or function a call means, by its name and its arguments' types. PURE.
+"""Resolves a call to an operator or function, by its name and its arguments' types. PURE.
 
 Works on oids alone, over the full contents of pg_operator and pg_proc; results are cached for PostgreSQL's own
 types. Source: PostgreSQL 15, chapter 10; src/backend/parser/parse_oper.c (oper, oper_select_candidate),
@@ -72,7 +72,7 @@ def _best(candidates: list[C], score: Callable[[C], int]) -> list[C]:
 
 
 def select_candidate(actual: Sequence[int], candidates: list[C]) -> C | None:
-    """The one best candidate of several that all accept the arguments, or None."""
+    """The best of several candidates that all accept the arguments; None when there is no single best."""
     known = [i for i, oid in enumerate(actual) if oid != oids.UNKNOWN]
     left = _best(candidates, lambda c: sum(c.types[i] == actual[i] for i in known))
     if len(left) == 1:
@@ -161,7 +161,7 @@ def resolve_operator(
 def resolve_among(
     name: str, own: Sequence[pgdata.OperatorRow], left: int | None, right: int, sources: frozenset[str]
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
-    """As `resolve_operator`, with the database's own operators of that name among the candidates."""
+    """Resolve an operator as `resolve_operator` does, with user-defined operators among the candidates."""
     kind = "l" if left is None else "b"
     made = [
         OperatorCandidate(row, (row.oprleft, row.oprright) if kind == "b" else (row.oprright,))
@@ -248,7 +248,7 @@ def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> Functio
 
 
 def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]:
-    """Of candidates with the same argument types, the one that is not variadic. Others are twins."""
+    """Keep the non-variadic one among candidates with the same argument types. Other duplicates are twins."""
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for candidate in candidates:
         other = by_types.get(candidate.types)

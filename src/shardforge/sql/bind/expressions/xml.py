@@ -1,4 +1,4 @@
-"""XMLELEMENT and its kin: what SQL/XML builds xml with.
+"""Binds XMLELEMENT and the other constructors of SQL/XML.
 
 Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformXmlExpr), utils/adt/xml.c.
 """
@@ -31,7 +31,7 @@ _OPERANDS: Final = {
     "is document": (oids.XML, "IS DOCUMENT"),
 }
 _ODD: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
-"""What cannot stand in an XML name, or looks as if it had been escaped."""
+"""Matches characters that cannot stand in an XML name, or that look as if they had been escaped."""
 
 
 def xml_name(identifier: str, *, column: bool) -> str:

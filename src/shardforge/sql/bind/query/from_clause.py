@@ -107,7 +107,7 @@ def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) 
 
 
 def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
-    """One FROM item and its namespace entries."""
+    """Bind a FROM item, and return it with its namespace entries."""
     item, visible = _bind_item(scope, node)
     meanings = scope.shared.env.meanings
     if meanings is not None:
@@ -361,7 +361,7 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
 
 
 def _opening(scope: Scope, query: Node) -> int | None:
-    """Where the bracket before a subquery stands."""
+    """The position of the bracket before a subquery."""
     places = [place for place in _locations(query) if place >= 0]
     before = scope.shared.env.text.encode()[: min(places, default=0)]
     found = before.rfind(b"(")

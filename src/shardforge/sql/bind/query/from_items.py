@@ -61,11 +61,11 @@ class RangeItem(ABC):
         self.row_type = 0
         self.table: Table | None = None
         self.nullable = False
-        """On the nullable side of an outer join."""
+        """Whether the item is on the nullable side of an outer join."""
         self.scalar: RangeColumn | None = None
-        """The one column of a function that returns no row: the item's name means it."""
+        """The only column of a scalar function, which the item's name also means."""
         self.shapes: dict[int, Fields] = {}
-        """By attnum: fields of columns that are anonymous rows."""
+        """The fields of columns that are anonymous rows, by attnum."""
         self.system: dict[int, RangeColumn] = {}
         self.lateral = False
         """May use columns of the items to its left."""
@@ -112,9 +112,9 @@ class TableItem(RangeItem):
     def __init__(self, table: Table, alias: str) -> None:
         super().__init__(alias)
         self.policies: Sequence[Expression] = ()
-        """What row security asks of each row that is read."""
+        """The row security conditions on each row that is read."""
         self.sample: Callable[[Relation], Relation] | None = None
-        """What TABLESAMPLE makes of the rows."""
+        """Applies TABLESAMPLE to the item's relation."""
         self.table = table
         self.relation_id = table.id
         self.relation_name = table.name

@@ -40,7 +40,7 @@ class Keys:
     def __init__(self) -> None:
         self.expressions: list[Expression] = []
         self._entries: dict[int, Target] = {}
-        """By offset: the entry of the select list that the key was named as."""
+        """The select list entry by which each key was named, by the key's offset."""
 
     def add(self, target: Target, *, listed: bool) -> int:
         """The offset of the key that an expression is. `listed`: it is an entry of the select list.
@@ -109,7 +109,7 @@ class Regrouping:
         self._kept |= scope.aggregates.keys() | scope.grouping.keys()
         self._depth = 0
         self._detail = ""
-        """What an error about a column adds."""
+        """The detail that is added to an error about a column."""
 
     def _common_keys(self) -> set[ColumnId]:
         """Plain columns that are in every grouping set."""

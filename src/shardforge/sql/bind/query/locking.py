@@ -43,7 +43,7 @@ class Locks:
     above: dict[ColumnId, ColumnId] = field(default_factory=dict)
 
     def add(self, key: ColumnId, table: Table, strength: int, policy: str) -> None:
-        """One more table; the stronger of two wishes counts."""
+        """Add a table to lock. Of two requests for one table, the stronger counts."""
         if key in self.wanted:
             _, other, its = self.wanted[key]
             strength = max(strength, other)

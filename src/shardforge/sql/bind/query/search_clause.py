@@ -27,9 +27,9 @@ class _Added(NamedTuple):
     purpose: str
     name: str
     first: Node
-    """Its value in the first term."""
+    """The column's value in the non-recursive term."""
     next: Node
-    """In the others."""
+    """The column's value in the recursive term."""
 
 
 def _string(text: str) -> Node:
@@ -91,7 +91,7 @@ def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) 
 
 
 def _alias(items: Any, name: str) -> str | None:
-    """What the query is called where it stands in FROM, outside subqueries."""
+    """The alias of the WITH query where it stands in FROM, outside subqueries."""
     for item in items:
         ((kind, node),) = item.items()
         if kind == "RangeVar" and node["relname"] == name and "schemaname" not in node:
@@ -102,7 +102,7 @@ def _alias(items: Any, name: str) -> str | None:
 
 
 def _item_names(items: Any) -> Iterator[str | None]:
-    """What the items of FROM are called; None for one that has no name, or that merges columns."""
+    """The names of the FROM items; None for one that has no name, or that merges columns."""
     for item in items:
         ((kind, node),) = item.items()
         if kind == "JoinExpr" and not node.keys() & {"usingClause", "isNatural", "alias"}:

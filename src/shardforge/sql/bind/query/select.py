@@ -79,7 +79,7 @@ class Select:
 
 
 def bind_query(scope: Scope, node: Node, *, resolve: bool = True) -> Query:
-    """Any SELECT, VALUES or set operation, with its WITH clause. `scope` is a fresh level of its own."""
+    """Bind any SELECT, VALUES or set operation, with its WITH clause. `scope` is a fresh level of its own."""
     from shardforge.sql.bind.query.set_operations import bind_set_operation
     from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 

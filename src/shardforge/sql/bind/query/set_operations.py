@@ -61,7 +61,7 @@ class Branch:
         return [ColumnRef(o.column, o.type, o.typmod) for o in self.query.outputs]
 
     def locations(self) -> list[int | None]:
-        """Where the output columns stand."""
+        """The positions of the output columns in the text."""
         if self.select is not None:
             return [t.location for t in self.select.visible()]
         return [None] * len(self.expressions())

@@ -81,7 +81,7 @@ def _by_need(scope: Scope, items: list[Node]) -> list[Node]:
 
 
 def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry]) -> CteEntry:
-    """One query; `before` gets the WITH queries of its own that both of its terms share."""
+    """Bind one WITH query. `before` gets its own WITH queries that both of its terms share."""
     name = node["ctename"]
     location = node.get("location", 0)
     if "search_clause" in node or "cycle_clause" in node:

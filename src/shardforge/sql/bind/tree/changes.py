@@ -13,7 +13,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 
 @dataclass(frozen=True, slots=True)
 class RowTest:
-    """What is asked of a row that is written, by row security or by a view's check option.
+    """A test of a written row, from row security or from a view's check option.
 
     The condition must be true, or the statement fails.
     """
@@ -40,9 +40,9 @@ class ConflictClause:
     """Index id -> what parameters have to be for it to be an arbiter: `WHERE kind = $1` names the index that is partial
     by `kind = 'a'` when $1 is 'a'."""
     met: tuple[RowTest, ...] = ()
-    """Of the row in the table, over `existing`."""
+    """The tests of the row in the table, over `existing`."""
     updated: tuple[RowTest, ...] = ()
-    """Of the row that DO UPDATE makes, over the statement's `row`."""
+    """The tests of the row that DO UPDATE makes, over the statement's `row`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Insert:
     condition: Expression | None = None
     """COPY's WHERE: rows for which it does not hold are left out. Over `row`."""
     tests: tuple[RowTest, ...] = ()
-    """Of each new row, over `row`."""
+    """The tests of each new row, over `row`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +97,9 @@ class Update:
     check_options: tuple[RowTest, ...] = ()
     """WITH CHECK OPTION of the views that it writes through, over `row`."""
     tests: tuple[RowTest, ...] = ()
-    """Of each changed row, over `row`."""
+    """The tests of each changed row, over `row`."""
     met: tuple[RowTest, ...] = ()
-    """Of MERGE: of each row as it was, over `old`."""
+    """MERGE's tests of each row as it was, over `old`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,7 @@ class Delete:
     returning: tuple[OutputColumn, ...] | None = None
     returning_expressions: tuple[Expression, ...] = ()
     met: tuple[RowTest, ...] = ()
-    """Of MERGE: of each row, over `row`."""
+    """MERGE's tests of each row, over `row`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,7 @@ class Call:
     variadic: bool = False
     """Whether the last argument is the array of a VARIADIC parameter, in a function of the database's own."""
     collation: str = ""
-    """What texts have in the body of a function of the database's own: that of the arguments, if it has a language."""
+    """The collation of texts in the body of a user-defined function: the arguments', if that has a language."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +117,7 @@ class LengthCoercion:
 
 @dataclass(frozen=True, slots=True)
 class XmlValue:
-    """XMLELEMENT and its kin: `kind` says which. `named` are attributes, or the elements of XMLFOREST, by `names`."""
+    """An SQL/XML constructor such as XMLELEMENT. `named` are attributes, or elements of XMLFOREST, by `names`."""
 
     kind: str
     name: str

@@ -26,7 +26,7 @@ class Scan:
     alias: str
     columns: tuple[tuple[ColumnId, int], ...]
     within: tuple[Within, ...] = ()
-    """Of a partition that is read as a part of its table: what it holds, at each level."""
+    """The bound at each level, for a partition that is read as a part of its table."""
     part: bool = False
     """Whether it is read as a partition or descendant of the table that is named."""
 
@@ -288,7 +288,7 @@ class OutputColumn:
     table: int = 0
     attnum: int = 0
     collation: str | None = ""
-    """None: its sources have different ones."""
+    """The column's collation; None when its sources have different ones."""
 
 
 @dataclass(frozen=True, slots=True)

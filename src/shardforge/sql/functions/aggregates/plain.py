@@ -50,7 +50,7 @@ class AggregateImplementation:
     ordered_set: bool = False
     """The state is the sorted list of input values; `final` takes the direct arguments too."""
     many: Callable[[Any, Sequence[Any]], Any] | None = None
-    """What `step` makes of a state and several values, one after the other. None of them is NULL."""
+    """Applies `step` to a state and several values in order. None of the values is NULL."""
 
 
 AggregateFactory: TypeAlias = Callable[[tuple[int, ...], int], AggregateImplementation | None]
@@ -158,7 +158,7 @@ def _interval_add() -> Callable[[Any, Any], Any]:
 
 
 def by_source(source: str) -> Callable[..., Any]:
-    """The function registered under a prosrc; aggregates of other families' types are built from theirs."""
+    """The function registered under a prosrc, from which the aggregates of other modules' types are built."""
     from shardforge.sql import pgdata
     from shardforge.sql.functions.registry import implementation
 
@@ -224,7 +224,7 @@ def _min(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
 def _extreme(
     arg_types: tuple[int, ...], better: Callable[[Any, Any], bool], nan_aware: Callable[[Any, Any], Any]
 ) -> AggregateImplementation:
-    """With a second argument, that is what the first is ordered by."""
+    """Build min or max. A second argument, if any, is the sort key of the first."""
     oid = arg_types[0]
     if len(arg_types) == 2:
 
@@ -315,7 +315,7 @@ def append(state: list[Any] | None, value: Any) -> list[Any]:
 
 
 COLLECTED: Final = "arguments of all rows"
-"""What aggregates of the database's own are computed from: no name of a function."""
+"""The pseudo-aggregate that collects the input of user-defined aggregates. No function can have this name."""
 
 
 @implements_aggregate(COLLECTED)

@@ -1,4 +1,4 @@
-"""Window functions proper: row_number, rank, ntile, lag, first_value and their kin.
+"""Window functions proper: row_number, rank, ntile, lag, first_value and similar ones.
 
 `window_function(name)` gives `compute(partition) -> values`: one value for each row in window order, made when it is
 asked for, as a partition may be larger than the memory. The executor sorts, finds peers and frames, and evaluates

@@ -1,4 +1,4 @@
-"""How far a window frame RANGE BETWEEN ... PRECEDING AND ... FOLLOWING reaches, for each type that it may order by.
+"""The bounds of a window frame RANGE BETWEEN ... PRECEDING AND ... FOLLOWING, for each type of sort key.
 
 A row is in the frame when its key is on the right side of a bound: the current row's value plus or minus the offset, as
 a key of the same kind. Source: PostgreSQL 15, the in_range support functions (in_range_date_interval and its kin).
@@ -90,7 +90,7 @@ class RangeBounds:
         self._is_date = type_oid == oids.DATE
 
     def value(self, value: Any) -> Any:
-        """What offsets are added to, from a value: a date is its midnight."""
+        """The value to which offsets are added. A date counts as its midnight."""
         return moment_of_date(None, value) if self._is_date and value is not None else value
 
     def key(self, value: Any) -> Any:

@@ -96,7 +96,7 @@ def _offset(where: Sequence[int], dims: Sequence[int]) -> int:
 
 
 def _offsets(ranges: Sequence[range], dims: Sequence[int], outer: int = 0) -> Iterator[int]:
-    """Where the elements of a slice are, in order. `outer` is the position in the dimensions before these."""
+    """The offsets of a slice's elements, in order. `outer` is the position in the dimensions before these."""
     for index in each(ranges[0]):
         if len(ranges) == 1:
             yield outer * dims[0] + index
@@ -201,7 +201,7 @@ def _new_slice(bounds: Sequence[tuple[Bound, Bound]], source: Array) -> Array:
 
 @implements("array_ndims")
 def array_ndims(array: Array) -> int | None:
-    """How many dimensions; NULL when empty."""
+    """The number of dimensions; NULL for an empty array."""
     return len(array.dims) or None
 
 
@@ -233,7 +233,7 @@ def array_upper(array: Array, dimension: int) -> int | None:
 
 @implements("array_cardinality")
 def cardinality(array: Array) -> int:
-    """How many elements."""
+    """The number of elements."""
     return len(array.elements)
 
 

@@ -65,7 +65,7 @@ def extended(cube: Cube, a: float, b: float) -> Cube:
 
 @implements("cube_c_f8")
 def extended_by_one(cube: Cube, x: float) -> Cube:
-    """The same, with one coordinate there."""
+    """The cube with one more dimension, in which both corners are `x`."""
     if len(cube[0]) >= DIMENSIONS_MAX:
         raise _too_many("can't extend cube")
     return tuple([(*corner, x) for corner in cube])
@@ -73,7 +73,7 @@ def extended_by_one(cube: Cube, x: float) -> Cube:
 
 @implements("cube_subset")
 def cube_subset(cube: Cube, places: Array) -> Cube:
-    """Some of the dimensions, in any order."""
+    """The cube made of the given dimensions, in the given order."""
     wanted = [int(place) for place in _items(places)]
     if len(wanted) > DIMENSIONS_MAX:
         raise _too_many("array is too long")
@@ -170,13 +170,13 @@ def cube_union(a: Cube, b: Cube) -> Cube:
 
 @implements("cube_inter")
 def cube_inter(a: Cube, b: Cube) -> Cube:
-    """What both have in common; turned inside out where that is nothing."""
+    """The intersection of two cubes; inside out where they do not overlap."""
     pairs = _pairs(a, b)
     return _between([max(one[0], other[0]) for one, other in pairs], [min(one[1], other[1]) for one, other in pairs])
 
 
 def _gaps(a: Cube, b: Cube) -> Corner:
-    """How far apart two cubes are in each dimension."""
+    """The distance between two cubes in each dimension."""
     return tuple([max(other[0] - one[1], one[0] - other[1], 0.0) for one, other in _pairs(a, b)])
 
 

@@ -17,7 +17,7 @@ from shardforge.sql.types.contrib.cube import Cube, ranges
 from shardforge.sql.types.geometry import Point
 
 RADIUS: Final = 6378168.0
-"""In meters."""
+"""The Earth's radius in meters."""
 _RADIUS_IN_MILES: Final = 3958.747716
 _CENTER: Final[Cube] = ((0.0,),)
 

@@ -24,7 +24,7 @@ _CODES: Final = {
 
 @implements("levenshtein", "levenshtein_with_costs")
 def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, change: int = 1) -> int:
-    """What it costs to make one text of the other. Raises: 22023."""
+    """The edit distance between two texts. Raises: 22023."""
     if max(len(source), len(target)) > CHARACTERS_MAX:
         raise QueryError(f"levenshtein argument exceeds maximum length of {CHARACTERS_MAX} characters", "22023")
     row = [insert * count for count in range(len(target) + 1)]
@@ -39,7 +39,7 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
 
 @implements("levenshtein_less_equal")
 def levenshtein_less_equal(source: str, target: str, most: int) -> int:
-    """The same up to a limit; above it, some number that is larger."""
+    """The edit distance up to `most`; beyond that, some larger number."""
     return _limited(levenshtein(source, target), most)
 
 
@@ -47,7 +47,7 @@ def levenshtein_less_equal(source: str, target: str, most: int) -> int:
 def levenshtein_less_equal_with_costs(
     source: str, target: str, insert: int, delete: int, change: int, most: int
 ) -> int:
-    """The same with costs of its own."""
+    """The edit distance up to `most`, with the given cost for each kind of edit."""
     return _limited(levenshtein(source, target, insert, delete, change), most)
 
 

@@ -31,7 +31,7 @@ _NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z
 
 @implements("hstore_from_text")
 def from_text(key: str | None, value: str | None) -> Hstore | None:
-    """One pair; NULL for no name."""
+    """An hstore of one pair; NULL for a NULL key."""
     return None if key is None else ((key, value),)
 
 
@@ -60,7 +60,7 @@ def from_arrays(keys: Array | None, values: Array | None) -> Hstore | None:
 
 @implements("hstore_from_array")
 def from_array(items: Array) -> Hstore:
-    """Names and texts in turn, or rows of two. Raises: 2202E, 22004."""
+    """An hstore from alternating keys and values, or from rows of two. Raises: 2202E, 22004."""
     if len(items.dims) > 2 or (len(items.dims) == 2 and items.dims[1] != 2):
         shape = "wrong number of array subscripts" if len(items.dims) > 2 else "array must have two columns"
         raise QueryError(shape, "2202E")
@@ -162,14 +162,14 @@ implements("hstore_delete")(lambda value, key: frozen(pair for pair in each(valu
 
 @implements("hstore_delete_array")
 def without_names(value: Hstore, keys: Array) -> Hstore:
-    """Without the pairs that have these names."""
+    """The hstore without the given keys."""
     unwanted = keys.members(None)
     return frozen(pair for pair in each(value) if pair[0] not in unwanted)
 
 
 @implements("hstore_delete_hstore")
 def without_pairs(value: Hstore, other: Hstore) -> Hstore:
-    """Without the pairs of the other."""
+    """The hstore without the pairs of `other`."""
     unwanted = _by_name(other)
     return frozen(pair for pair in each(value) if unwanted.get(pair[0], False) != pair[1])
 
@@ -223,7 +223,7 @@ def as_json(value: Hstore) -> str:
 
 @implements("hstore_to_jsonb")
 def as_jsonb(value: Hstore) -> Jsonb:
-    """The same."""
+    """The hstore as a jsonb object."""
     return Jsonb(object_of(list_of(value)))
 
 

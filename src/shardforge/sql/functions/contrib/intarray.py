@@ -85,19 +85,19 @@ implements("sort_desc")(lambda array: sort(array, "desc"))
 
 @implements("uniq")
 def uniq(array: Array) -> Array:
-    """Without the numbers that are equal to the one before them."""
+    """The array without adjacent duplicates."""
     return Array(tuple(number for number, _ in groupby(each(_items(array)))))
 
 
 @implements("intarray_del_elem")
 def without(array: Array, number: int) -> Array:
-    """Without a number."""
+    """The array without any occurrence of a number."""
     return Array(item for item in each(_items(array)) if item != number)
 
 
 @implements("idx")
 def idx(array: Array, number: int) -> int:
-    """Where a number comes first, from 1; 0 if it is not there."""
+    """The first position of a number, from 1; 0 if it is absent."""
     return next((at for at, item in enumerate(each(_items(array)), 1) if item == number), 0)
 
 

@@ -77,7 +77,7 @@ def subpath(path: str, offset: int, length: int | None = None) -> str:
 
 @implements("ltree_index")
 def index(path: str, part: str, offset: int = 0) -> int:
-    """Where a part begins, from an offset on; -1 when it is not there."""
+    """The position of a subpath, searched from an offset; -1 when it is absent."""
     labels, wanted = _labels(path), _labels(part)
     start = offset if offset >= 0 else max(len(labels) + offset, 0)
     places = range(start, len(labels) - len(wanted) + 1) if wanted else ()

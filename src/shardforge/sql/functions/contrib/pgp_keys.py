@@ -90,7 +90,7 @@ class _Rsa(Scheme):
 
 
 def _power(base: int, exponent: int, modulus: int) -> int:
-    """`pow`, a byte of the exponent at a time, so that others get their turns."""
+    """`pow`, one byte of the exponent at a time, so that it can yield."""
     result = 1
     for byte in exponent.to_bytes((exponent.bit_length() + 7) // 8):
         result = pow(result, 256, modulus) * pow(base, byte, modulus) % modulus
@@ -272,7 +272,7 @@ class Key:
         return self.fingerprint[:8] if self.version == 6 else self.fingerprint[-8:]
 
     def unlocked(self, password: bytes) -> Reader:
-        """Its secret part. Raises: 39000."""
+        """A reader of the key's decrypted secret part. Raises: 39000."""
         reader = Reader(self.secret)
         protection = reader.number()
         if not protection:

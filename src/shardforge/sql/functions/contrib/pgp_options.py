@@ -20,7 +20,7 @@ _SWITCHES: Final = ("convert-crlf", "disable-mdc", "sess-key", "unicode-mode")
 
 @dataclass(slots=True)
 class Options:
-    """How a message is written. Algorithms have their numbers of RFC 4880."""
+    """The options for writing a message. Algorithms have their numbers from RFC 4880."""
 
     cipher_algo: int = 7
     compress_algo: int = 0

@@ -57,7 +57,7 @@ def _crosstab(context: EvalContext, width: int, query: str, categories: str | in
 
 
 def _by_category(context: EvalContext, width: int, query: str, categories: str) -> Iterator[Texts]:
-    """The same, each value in the column of its category; what is between the first column and it stays."""
+    """crosstab with each value in its category's column. Extra columns after the row name are kept."""
     names = [name for (name,) in _rows(context, categories, 1)]
     if not names:
         raise QueryError('provided "categories" SQL must return 1 column of at least one row', "42601")

@@ -32,5 +32,5 @@ implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
 
 @implements("uuid_generate_v1mc")
 def uuid_generate_v1mc() -> bytes:
-    """By time, with a random address in place of the machine's."""
+    """A time-based UUID with a random address in place of the machine's."""
     return uuid.uuid1(node=secrets.randbits(48) | 1 << 40).bytes

@@ -1,4 +1,4 @@
-"""What a date or timestamp corresponds to in another of the three types, to look up keys of one by the other.
+"""Converts among date, timestamp and timestamptz, so that keys of one type can be looked up by another.
 
 `date`, `timestamp` and `timestamptz` are compared by turning the value of the earlier type into the later one's, in the
 session's time zone. That direction has one counterpart and keeps the order. The other has none, one or two: no local
@@ -46,7 +46,7 @@ def is_later(one: int, other: int) -> bool:
 
 
 def as_later(source: int, target: int) -> Conversion:
-    """The one counterpart of a value in a later type. It need not be in the type's range, but it sorts as it should."""
+    """The counterpart of a value in a later type. It may be outside that type's range, but it sorts correctly."""
     return _LATER[source, target]
 
 
@@ -69,7 +69,7 @@ def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tupl
 
 
 def limit(ctx: EvalContext, source: int, target: int, value: int, *, low: bool) -> int:
-    """What no value of an earlier type is below if it is at least `value` (`low`), or above if it is at most that."""
+    """A lower bound (`low`) on the values of an earlier type that are at least `value`, or the like upper bound."""
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         value += min(_offsets(ctx, value)) if low else max(_offsets(ctx, value))
     return value if target == oids.TIMESTAMP else _day(value)

@@ -32,7 +32,7 @@ from shardforge.sql.types.values import Interval
 
 @dataclass(slots=True)
 class _Moment:
-    """What is written: the fields of a timestamp or of an interval."""
+    """The fields of the timestamp or interval that is being formatted."""
 
     year: int
     month: int
@@ -214,7 +214,7 @@ def _hour12(moment: _Moment) -> int:
 
 
 def _fixed(width: int, value: Callable[[_Moment], int]) -> Callable[[_Moment, TemplateNode], str]:
-    """As `_number`, but a minus sign takes one of the places."""
+    """A writer like `_number`, in which a minus sign takes one of the places."""
     return lambda moment, node: str(value(moment)) if node.fill else f"{value(moment):0{width}d}"
 
 

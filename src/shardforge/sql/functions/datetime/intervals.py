@@ -159,7 +159,7 @@ def justify_days(value: Interval) -> Interval:
 
 @implements("interval_justify_interval")
 def justify_interval(value: Interval) -> Interval:
-    """Both justifications, with all fields of one sign."""
+    """Justify both hours and days, and give all fields one sign."""
     extra = truncated(value.micros, USECS_PER_DAY)
     micros = value.micros - extra * USECS_PER_DAY
     days = value.days + extra

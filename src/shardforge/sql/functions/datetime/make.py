@@ -1,4 +1,4 @@
-"""The current moment in its many forms, and make_date and its kin.
+"""The current time in its many forms, and constructors such as make_date.
 
 `now()` is the transaction's start. `current_date` and the other values that SQL writes without parentheses are
 plain functions here, for the binder. Source: PostgreSQL 15, section 9.9.5 and table 9.33.

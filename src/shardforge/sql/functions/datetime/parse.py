@@ -294,7 +294,7 @@ class _Reader:
         return value, used
 
     def word(self, node: TemplateNode, names: Sequence[str]) -> int:
-        """Which of the names the text goes on with."""
+        """The index of the name that comes next in the text."""
         rest = self.text[self.at : self.at + max(map(len, names))].lower()
         for index, name in enumerate(names):
             if rest.startswith(name.lower()):

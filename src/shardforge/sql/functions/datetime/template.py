@@ -33,7 +33,7 @@ ROMAN = ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII
 
 
 class NodeKind(enum.Enum):
-    """What a piece of a template is."""
+    """The kind of a template's node."""
 
     FIELD = 1
     CHARACTER = 2

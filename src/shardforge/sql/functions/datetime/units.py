@@ -25,7 +25,7 @@ def find_unit(name: str) -> str:
 
 
 def find_field(name: str) -> str:
-    """As `find_unit`, with the fields only EXTRACT knows: epoch, dow, julian and so on."""
+    """Look up a unit as `find_unit` does, or a field that only EXTRACT knows: epoch, dow, julian and so on."""
     unit = find_unit(name)
     if unit:
         return unit

@@ -66,7 +66,7 @@ def timestamp_zone(name: str, local: int) -> int:
 
 @implements("timestamptz_zone")
 def timestamptz_zone(name: str, value: int) -> int:
-    """What clocks in a zone show at a moment."""
+    """The local time in a zone at a moment."""
     if is_timestamp_infinite(value):
         return value
     return checked_timestamp(value + _offset_at(name, value) * USECS_PER_SECOND)
@@ -110,7 +110,7 @@ def timestamp_izone(zone: Interval, local: int) -> int:
 
 @implements("timestamptz_izone")
 def timestamptz_izone(zone: Interval, value: int) -> int:
-    """What clocks at an offset show at a moment."""
+    """The local time at a fixed offset at a moment."""
     if is_timestamp_infinite(value):
         return value
     return checked_timestamp(value + _interval_offset(zone) * USECS_PER_SECOND)

@@ -97,7 +97,7 @@ implements("box_div")(lambda box, by: box_of(turned_back(box[0], by), turned_bac
 
 @implements("box_intersect")
 def box_intersect(a: Box, b: Box) -> Box | None:
-    """What two boxes have in common."""
+    """The intersection of two boxes."""
     if not overlap(a, b):
         return None
     return (
@@ -232,7 +232,7 @@ def box_circle(box: Box) -> Circle:
 
 
 POINTS_MAX: Final = 10_000_000
-"""Of a polygon that is made of a circle: it takes a gigabyte."""
+"""The limit on the points of a polygon made from a circle. That many take a gigabyte."""
 
 
 @implements("circle_poly")

@@ -1,4 +1,4 @@
-"""How far shapes reach to the left and to the right, for indexes that keep them by their left edge."""
+"""The horizontal extents of shapes, for indexes that sort them by their left edge."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ EXTENTS: Final[dict[int, Callable[[Any], Extent]]] = {
 
 
 def least(edge: float) -> float:
-    """What lies left of a shape's edge, as far as operators take it for equal; -infinity for NaN."""
+    """The least coordinate that operators treat as equal to an edge; -infinity for NaN."""
     found = edge - EPSILON - _ROUNDING * abs(edge)
     return -math.inf if math.isnan(found) else found
 
 
 def greatest(edge: float) -> float:
-    """The same to the right; NaN, which is the largest of all, stays."""
+    """The greatest coordinate that operators treat as equal to an edge. NaN, the largest of all, stays NaN."""
     return edge + EPSILON + _ROUNDING * abs(edge)

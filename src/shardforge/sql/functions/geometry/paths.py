@@ -70,7 +70,7 @@ def path_length(path: Path) -> float:
 
 @implements("path_area")
 def path_area(path: Path) -> float | None:
-    """What a closed path encloses."""
+    """The area that a closed path encloses."""
     closed, points = path
     if not closed:
         return None
@@ -131,7 +131,7 @@ implements("path_contain_pt(path,point)")(lambda path, point: on_ppath(point, pa
 
 @implements("path_add")
 def path_add(one: Path, other: Path) -> Path | None:
-    """One open path after another."""
+    """The concatenation of two open paths."""
     return None if one[0] or other[0] else (False, in_a_row(one[1], other[1]))
 
 
@@ -256,7 +256,7 @@ def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
 
 
 def _beyond(touching: Point, other: Point, edge: Segment) -> list[Segment]:
-    """What a segment with one end on an edge has beyond that edge, if it runs along it."""
+    """The parts of a segment that reach beyond an edge, if it has one end on that edge and runs along it."""
     if same_point(touching, edge[0]):
         ends: tuple[Point, ...] = (edge[1],)
     else:

@@ -141,7 +141,7 @@ def middle(a: Point, b: Point) -> Point:
 
 
 def crossing_of_lines(one: Line, other: Line) -> Point | None:
-    """Where two lines meet; None for parallel ones, also for the same line."""
+    """The intersection of two lines; None for parallel or identical lines."""
     if not is_zero(one[1]):
         first, second = one, other
     elif not is_zero(other[1]):
@@ -169,7 +169,7 @@ def on_segment(point: Point, segment: Segment) -> bool:
 
 
 def crossing_with_line(segment: Segment, line: Line) -> Point | None:
-    """Where a segment meets a line."""
+    """The intersection of a segment and a line."""
     found = crossing_of_lines(line_of(segment), line)
     if found is None or not on_segment(found, segment):
         return None
@@ -179,7 +179,7 @@ def crossing_with_line(segment: Segment, line: Line) -> Point | None:
 
 
 def crossing(one: Segment, other: Segment) -> Point | None:
-    """Where two segments meet."""
+    """The intersection of two segments."""
     found = crossing_with_line(one, line_of(other))
     return found if found is not None and on_segment(found, other) else None
 
@@ -309,7 +309,7 @@ def place_in(point: Point, points: Sequence[Point]) -> int:
 
 
 def _crossed(x: float, y: float, before_x: float, before_y: float) -> int | None:
-    """How an edge crosses the ray: twice its direction, half of that if it ends there, None if the origin is on it."""
+    """An edge's crossing of the ray: twice its direction, half of that if it ends there, None if it has the origin."""
     if is_zero(y):
         if is_zero(x):
             return None

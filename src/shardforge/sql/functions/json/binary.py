@@ -36,7 +36,7 @@ def is_scalar(tree: JsonTree) -> bool:
 
 
 def type_name(tree: JsonTree) -> str:
-    """What jsonb_typeof answers."""
+    """The type name that jsonb_typeof returns."""
     if tree is None:
         return "null"
     if isinstance(tree, bool):
@@ -49,7 +49,7 @@ def type_name(tree: JsonTree) -> str:
 
 
 def as_text(tree: JsonTree) -> str | None:
-    """What ->> answers: strings bare, null as NULL."""
+    """The text that ->> returns: a string without quotes, and NULL for null."""
     if tree is None or isinstance(tree, str):
         return tree
     return format_tree(tree)
@@ -234,7 +234,7 @@ def jsonb_typeof(value: Jsonb) -> str:
 
 @implements("jsonb_array_length")
 def array_length(value: Jsonb) -> int:
-    """How many elements."""
+    """The number of elements."""
     if isinstance(value.value, list):
         return len(value.value)
     what = "a scalar" if is_scalar(value.value) else "a non-array"
@@ -250,13 +250,13 @@ def _elements(value: Jsonb) -> list[JsonTree]:
 
 @implements("jsonb_array_elements")
 def array_elements(value: Jsonb) -> Iterator[Jsonb]:
-    """Each element."""
+    """The elements of an array."""
     return map(Jsonb, _elements(value))
 
 
 @implements("jsonb_array_elements_text")
 def array_elements_text(value: Jsonb) -> Iterator[str | None]:
-    """Each element as text."""
+    """The elements of an array, as text."""
     return map(as_text, _elements(value))
 
 
@@ -268,19 +268,19 @@ def _members(value: Jsonb, function: str) -> dict[str, JsonTree]:
 
 @implements("jsonb_each")
 def each(value: Jsonb) -> Iterator[tuple[str, Jsonb]]:
-    """Each key and value."""
+    """The keys and values of an object."""
     return ((key, Jsonb(item)) for key, item in _members(value, "jsonb_each").items())
 
 
 @implements("jsonb_each_text")
 def each_text(value: Jsonb) -> Iterator[tuple[str, str | None]]:
-    """Each key and value as text."""
+    """The keys of an object, with their values as text."""
     return ((key, as_text(item)) for key, item in _members(value, "jsonb_each_text").items())
 
 
 @implements("jsonb_object_keys")
 def object_keys(value: Jsonb) -> Iterator[str]:
-    """Each key."""
+    """The keys of an object."""
     if not isinstance(value.value, dict):
         what = "an array" if isinstance(value.value, list) else "a scalar"
         raise bad_parameter(f"cannot call jsonb_object_keys on {what}")

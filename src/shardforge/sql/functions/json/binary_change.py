@@ -116,7 +116,7 @@ class _Change(enum.Enum):
 
 
 class _Setter:
-    """One change at the end of one path."""
+    """Applies one change at the end of a path."""
 
     def __init__(self, path: Sequence[str | None], new: JsonTree, change: _Change) -> None:
         self.path = path

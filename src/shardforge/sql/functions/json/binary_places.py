@@ -1,4 +1,4 @@
-"""Where containers are in PostgreSQL's binary form of a jsonb value: jsonpath's .keyvalue() tells objects apart by it.
+"""The offsets of containers in PostgreSQL's binary jsonb, by which jsonpath's .keyvalue() tells objects apart.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonb_util.c (convertJsonbValue), numeric.c (make_result).
 """
@@ -20,7 +20,7 @@ def place_of(target: JsonTree, root: JsonTree) -> int:
 
 
 def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
-    """Where the value that begins at a place ends; the places of the target are `found`, by identity."""
+    """The end offset of a value that begins at `at`. Offsets of `target`, matched by identity, go to `found`."""
     if isinstance(tree, str):
         return at + _size(tree)
     if tree is None or isinstance(tree, bool):

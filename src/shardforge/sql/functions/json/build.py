@@ -179,14 +179,14 @@ def _build_record(settings: TypeSettings, value: Any) -> JsonTree:
 
 @implements("to_json", context=True, typed=True)
 def to_json(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
-    """Any value as json."""
+    """Convert any value to json."""
     write = json_writer(arg_types[0])
     return lambda ctx, value: write(ctx.settings, value)
 
 
 @implements("to_jsonb", context=True, typed=True)
 def to_jsonb(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jsonb]:
-    """Any value as jsonb."""
+    """Convert any value to jsonb."""
     build = jsonb_builder(arg_types[0])
     return lambda ctx, value: Jsonb(build(ctx.settings, value))
 

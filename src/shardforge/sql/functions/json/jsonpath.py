@@ -1,4 +1,4 @@
-"""jsonb_path_query and its kin, @? and @@.
+"""jsonb_path_query and the other jsonpath functions, and the operators @? and @@.
 
 With `silent`, and always in the operators, errors about the shape of the data give no result. The _tz variants
 compare dates with and without time zone; only they have a context. Source: PostgreSQL 15, table 9.51.
@@ -96,7 +96,7 @@ def path_match_operator(value: Jsonb, path: JsonPath) -> bool | None:
 def path_query(
     context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
 ) -> Iterator[Jsonb]:
-    """Each selected item."""
+    """The items that a path selects."""
     return map(Jsonb, _select(context, value, path, variables, silent))
 
 

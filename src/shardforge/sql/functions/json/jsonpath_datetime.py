@@ -56,7 +56,7 @@ class Moment(str):
 
     @property
     def type(self) -> str:
-        """What .type() says."""
+        """The name that .type() returns."""
         return _NAMES[self.kind]
 
 

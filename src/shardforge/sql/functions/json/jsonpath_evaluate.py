@@ -69,7 +69,7 @@ def is_number(tree: JsonTree) -> bool:
 
 
 class Evaluator:
-    """One evaluation of one path: the root document, the variables and the mode."""
+    """Evaluates one path over a root document, with its variables and its mode."""
 
     def __init__(self, path: JsonPath, root: JsonTree, variables: JsonTree, context: EvalContext | None = None) -> None:
         """`context`: where dates without a time zone get one."""
@@ -118,7 +118,7 @@ class Evaluator:
             yield self.value(node)
 
     def value(self, node: PathNode) -> JsonTree:
-        """The one item of an expression that is neither a path nor a sign."""
+        """The single item of an expression that is neither a path nor a sign."""
         kind = node.kind
         if kind == "$":
             return self.root
@@ -170,7 +170,7 @@ class Evaluator:
     # Steps ------------------------------------------------------------------------------------
 
     def follow(self, steps: Sequence[PathNode], at: int, item: JsonTree, *, unwrap: bool) -> Iterator[JsonTree]:
-        """What the steps from `at` on select, starting from one item."""
+        """The items that the steps from `at` on select, starting from one item."""
         yield_point()
         if at == len(steps):
             yield item
@@ -469,7 +469,7 @@ def _starts_with(item: JsonTree, prefix: JsonTree) -> Truth:
 
 
 def compare_items(operator: str, a: JsonTree, b: JsonTree, context: EvalContext | None = None) -> Truth:
-    """One comparison; unknown for values of different kinds, except that null differs from everything."""
+    """Compare two items. Different kinds give unknown, except that null differs from everything."""
     if type_name(a) != type_name(b):
         return operator == "!=" if a is None or b is None else None
     if isinstance(a, dict | list):

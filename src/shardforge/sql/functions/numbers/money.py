@@ -53,7 +53,7 @@ def divided(cents: int, by: float) -> int:
 
 @implements("cash_div_int2", "cash_div_int4", "cash_div_int8")
 def divided_by_integer(cents: int, by: int) -> int:
-    """Whole cents, the rest is dropped."""
+    """Divide an amount, truncating to whole cents."""
     if by == 0:
         raise _division_by_zero()
     quotient = abs(cents) // abs(by)
@@ -62,7 +62,7 @@ def divided_by_integer(cents: int, by: int) -> int:
 
 @implements("cash_div_cash")
 def ratio(a: int, b: int) -> float:
-    """How many times one amount is the other."""
+    """The ratio of two amounts."""
     if b == 0:
         raise _division_by_zero()
     return a / b
@@ -70,7 +70,7 @@ def ratio(a: int, b: int) -> float:
 
 @implements("int4_cash", "int8_cash")
 def from_integer(dollars: int) -> int:
-    """Whole dollars."""
+    """Convert whole dollars to money."""
     if dollars * 100 not in CENTS:
         raise QueryError("bigint out of range", "22003")
     return dollars * 100

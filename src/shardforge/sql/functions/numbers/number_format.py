@@ -198,7 +198,7 @@ def parse_picture(text: str) -> Picture:
 
 
 class _Writer:
-    """One number written through a picture (NUMProc). `number` has no sign; `spaces` are blanks before it."""
+    """Writes one number through a picture (NUMProc). `number` has no sign; `spaces` are blanks before it."""
 
     def __init__(self, picture: Picture, number: str, spaces: int, sign: str) -> None:
         self.picture = picture
@@ -208,7 +208,7 @@ class _Writer:
         self.position = 0
         """Offset of the next digit in `number` (number_p)."""
         self.slot = 0
-        """Which digit position of the picture comes next (num_curr)."""
+        """The picture's next digit position (num_curr)."""
         self.in_number = False
         self.finished = False
         self.out: list[str] = []
@@ -391,7 +391,7 @@ def _written(picture: Picture, digits: str) -> str:
 
 
 def _blanked(picture: Picture) -> str:
-    """What EEEE writes for a value without an exponent."""
+    """The text that EEEE writes for a value without an exponent."""
     return " " + "#" * picture.pre + "." + "#" * (picture.post + 4)
 
 

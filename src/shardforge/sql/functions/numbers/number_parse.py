@@ -23,7 +23,7 @@ _DIGITS = "0123456789"
 
 
 class _Reader:
-    """Where the reader stands in the text, and what it has read of the number."""
+    """Reads a number through a picture, keeping its position in the text and the digits so far."""
 
     def __init__(self, picture: Picture, text: str) -> None:
         self.picture = picture

@@ -158,7 +158,7 @@ def numeric_uminus(a: Decimal) -> Decimal:
 
 @implements("numeric_uplus")
 def numeric_uplus(a: Decimal) -> Decimal:
-    """The same."""
+    """Unary plus."""
     return a
 
 
@@ -237,7 +237,7 @@ def numeric_min_scale(a: Decimal) -> int | None:
 
 @implements("numeric_trim_scale")
 def numeric_trim_scale(a: Decimal) -> Decimal:
-    """Without trailing zeros after the point."""
+    """The number without trailing zeros after the point."""
     least = numeric_min_scale(a)
     return a if least is None else rescaled(a, least)
 
@@ -277,7 +277,7 @@ def numeric_fac(n: int) -> Decimal:
 
 
 def _product(low: int, high: int) -> Decimal:
-    """Of the numbers from `low` to `high`: by halves, as factors of like size are multiplied soonest."""
+    """The product of the integers from `low` to `high`. It splits by halves: like-sized factors multiply fastest."""
     if high - low < 100:
         return Decimal(math.prod(range(low, high + 1)))
     yield_point()
@@ -338,7 +338,7 @@ def _from_float(value: float, digits: int) -> Decimal:
 
 @implements("numeric_float8")
 def numeric_float8(value: Decimal) -> float:
-    """To the nearest double."""
+    """Round to the nearest float8."""
     if not value.is_finite():
         return float(value)
     result = float(value)
@@ -349,7 +349,7 @@ def numeric_float8(value: Decimal) -> float:
 
 @implements("numeric_float4")
 def numeric_float4(value: Decimal) -> float:
-    """To the nearest single."""
+    """Round to the nearest float4."""
     if not value.is_finite():
         return float(value)
     result = single(float(value))

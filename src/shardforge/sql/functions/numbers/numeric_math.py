@@ -1,4 +1,4 @@
-"""numeric functions with irrational results: sqrt, exp, ln, log, power, and the variance family's quotients.
+"""numeric functions with irrational results: sqrt, exp, ln, log, power, and the quotients of variances.
 
 The number of digits shown is PostgreSQL's, from the same estimates of the result's weight; the digits are the
 correctly rounded ones. Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (sqrt_var, exp_var, ln_var, log_var,

@@ -1,4 +1,4 @@
-"""Arithmetic on numbers of thousands of digits, in steps with a breath between them.
+"""Arithmetic on numbers of thousands of digits, which yields between its steps.
 
 `decimal` holds the interpreter for a whole operation, and its division, root, exponential and logarithm take seconds
 for the longest numerics. Its multiplication is fast at every size, so these operations are built from products here.
@@ -20,7 +20,7 @@ DIVIDED_AT_ONCE: Final = 1000
 COMPUTED_AT_ONCE: Final = 200
 """Up to so many digits the library finds a root, a power or a logarithm in about a millisecond."""
 _LEADING_DIGITS: Final = 300
-"""One step of `gcd` shortens its numbers by about so many digits."""
+"""The number of digits by which one step of `gcd` shortens its numbers, roughly."""
 _FIRST_DIGITS: Final = 8
 """Newton's steps begin with so many digits from the library."""
 _GUARD_DIGITS: Final = 10

@@ -19,7 +19,7 @@ from shardforge.scheduler.yielding import on_thread
 
 _VERSIONS: Final = range(90, 49, -1)
 LOOSE: Final = "="
-"""What a locale begins with where texts that the language does not tell apart are equal."""
+"""The prefix of a nondeterministic locale, under which texts that the language does not tell apart are equal."""
 _ROOM_PER_UNIT: Final = 4
 """Bytes of a key for each unit of UTF-16, which suffices for most texts."""
 
@@ -67,7 +67,7 @@ def rules_version(locale: str) -> str:
 
 @cache
 def collation_key(locale: str) -> Callable[[str], bytes]:
-    """What makes texts into bytes with the order of the language. Equal keys mean equal texts. Raises: 0A000."""
+    """A function from texts to sort keys in the language's order. Equal keys mean equal texts. Raises: 0A000."""
     library, suffix = _library()
     is_loose = locale.startswith(LOOSE)
     collator = _collator(locale.removeprefix(LOOSE))
@@ -107,7 +107,7 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
 
 
 def index_keys(locale: str) -> str:
-    """How an index keeps texts of which different ones are equal: the version of the rules, and the locale."""
+    """The key format of an index under a nondeterministic collation: the version of the rules, and the locale."""
     return f"{rules_version(locale.removeprefix(LOOSE))}{locale}"
 
 
@@ -119,7 +119,7 @@ def is_current(kept: str) -> bool:
 
 @cache
 def index_key(kept: str) -> Callable[[str], bytes]:
-    """What makes texts into the keys of an index. Raises: 0A000 where this system has other rules."""
+    """A function from texts to the keys of an index. Raises: 0A000 where this system has other rules."""
     version, locale = kept.split(LOOSE, 1)
     if not is_current(kept):
         raise QueryError(

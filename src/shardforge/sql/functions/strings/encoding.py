@@ -152,7 +152,7 @@ implements("bit_length(bytea)")(lambda data: 8 * len(data))
 
 @implements("bytea_bit_count")
 def bit_count(data: bytes) -> int:
-    """How many bits are set."""
+    """The number of bits that are set."""
     if len(data) > sliced.SMALL:
         return sum(map(bit_count, sliced.slices(data, sliced.SMALL)))
     return int.from_bytes(data, "big").bit_count()
@@ -172,7 +172,7 @@ def get_byte(data: bytes, index: int) -> int:
 
 @implements("byteaSetByte")
 def set_byte(data: bytes, index: int, value: int) -> Any:
-    """With another byte at an offset."""
+    """The data with the byte at an offset replaced."""
     _checked_index(index, len(data))
     return overlay(data, bytes([value % 256]), index + 1, 1)
 
@@ -186,7 +186,7 @@ def get_bit(data: bytes, index: int) -> int:
 
 @implements("byteaSetBit")
 def set_bit(data: bytes, index: int, value: int) -> Any:
-    """With another bit at an offset."""
+    """The data with the bit at an offset replaced."""
     _checked_index(index, 8 * len(data))
     if value not in (0, 1):
         raise QueryError("new bit must be 0 or 1", "22023")

@@ -1,4 +1,4 @@
-"""What indexes can do, what can be written through, and how much was done with a table.
+"""Functions that report index properties, whether a relation is updatable, and table statistics.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{amutils,misc,pgstatfuncs}.c.
 """

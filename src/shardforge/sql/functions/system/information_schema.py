@@ -20,12 +20,12 @@ _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _NUMERIC, _DATE, _INTERVAL = 1700, 1082, 1186
 _TIMES: Final = (1083, 1114, 1184, 1266)
 _LENGTHS: Final = {1042: 4, 1043: 4, 1560: 0, 1562: 0}
-"""What a typmod has above the length, by type."""
+"""The amount by which a typmod exceeds the length, by type."""
 
 
 @implements("_pg_expandarray", needs_leader=True)
 def expand_array(array: Array) -> Iterator[tuple[Any, int]]:
-    """Each element with its number, from 1."""
+    """The elements of an array, each with its number from 1."""
     return ((value, number) for number, value in enumerate(array.elements, start=1))
 
 

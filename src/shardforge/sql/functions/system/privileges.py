@@ -30,7 +30,7 @@ DEFAULTS: Final = {
     "S": ("", "U"),
     "T": ("U", "U"),
 }
-"""By kind of object: what everybody may do, and what its owner may."""
+"""The default rights of PUBLIC and of the owner, by kind of object."""
 
 PRIVILEGES: Final = {
     "r": "SELECT",

@@ -1,4 +1,4 @@
-"""What functions look like as CREATE FUNCTION would spell them: pg_get_functiondef and its kin.
+"""pg_get_functiondef and similar functions, which spell a routine as CREATE FUNCTION would.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (print_function_arguments, pg_get_functiondef).
 """

@@ -177,7 +177,7 @@ def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others:
 
 @implements("pg_postmaster_start_time", "pg_conf_load_time", context=True, needs_leader=True)
 def pg_postmaster_start_time(context: EvalContext) -> int:
-    """When this node started."""
+    """The time at which this node started."""
     return int(context.session.instance.started_us) - UNIX_EPOCH_TO_2000_US
 
 
@@ -193,19 +193,19 @@ def pg_notify(context: EvalContext, channel: str | None, payload: str | None) ->
 
 @implements("pg_listening_channels", context=True, needs_leader=True)
 def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
-    """What the session listens to."""
+    """The channels that the session listens to."""
     return tuple(context.session.channels.listening)
 
 
 @implements("pg_notification_queue_usage", context=True, needs_leader=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
-    """How full the fullest inbox is, from 0 to 1."""
+    """The fill level of the fullest inbox, from 0 to 1."""
     return float(context.session.instance.channels.usage())
 
 
 @implements("pg_last_xact_replay_timestamp", context=True, needs_leader=True)
 def last_replayed(context: EvalContext) -> int | None:
-    """What a follower reads as of; NULL elsewhere."""
+    """The timestamp of a follower's reads; NULL on other nodes."""
     follower = context.session.instance.follower
     return None if follower is None or not follower.timestamp else follower.timestamp - UNIX_EPOCH_TO_2000_US
 

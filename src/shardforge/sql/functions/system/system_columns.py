@@ -21,7 +21,7 @@ def transaction_number(transaction_us: int, process_id: int) -> int:
 
 
 def xid_of(number: int) -> int:
-    """What of a transaction's number an xid has: the low 32 bits."""
+    """The xid of a transaction number: its low 32 bits."""
     return number & 0xFFFF_FFFF
 
 
@@ -34,7 +34,7 @@ def current_transaction(context: EvalContext) -> int:
 
 @implements("pg_current_xact_id_if_assigned", context=True, needs_leader=True)
 def current_transaction_if_assigned(context: EvalContext) -> int | None:
-    """The same, once the transaction has written or locked a row, or was asked for its number."""
+    """The transaction's number if it has written, locked a row or been asked for its number; else NULL."""
     session = context.session
     transaction = session.open_transaction
     wrote = transaction is not None and (transaction.has_written or len(transaction.locks) > 0)

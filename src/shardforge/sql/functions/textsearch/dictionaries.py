@@ -28,7 +28,7 @@ Definition: TypeAlias = tuple[str, Options, Files]
 
 
 class Found(NamedTuple):
-    """What a dictionary makes of a word that it knows. `lexeme`: "" for one that is left out."""
+    """A dictionary's result for a word that it knows. `lexeme` is "" for a stop word."""
 
     lexeme: str
     prefix: bool = False
@@ -38,14 +38,14 @@ class Found(NamedTuple):
 
 
 Dictionary: TypeAlias = Callable[[str], "Found | None"]
-"""None: it does not know the word."""
+"""A dictionary maps a word to its lexeme, or to None when it does not know the word."""
 
 _LEFT_OUT: Final = Found("")
 _STEMMED_MAX: Final = 1000
 """Bytes of a word: longer ones are no words of a language."""
 _FILE_NAME: Final = re.compile("[a-z0-9_]*")
 _ENDINGS: Final = {"stopwords": ".stop", "synonyms": ".syn", "rules": ".rules"}
-"""Of the files that these options name."""
+"""The file name suffix for each option that names a file."""
 _SYNONYMS: Final = "postgres pgsql\npostgresql pgsql\npostgre pgsql\ngogle googl\nindices index*\n"
 """PostgreSQL's example: `synonym_sample`."""
 
@@ -177,7 +177,7 @@ def _unaccent(options: Options, files: Files) -> Dictionary:
 
 
 def _replacing(rules: str) -> Callable[[str], str]:
-    """What puts the second word of each line in place of the first, or nothing where there is none."""
+    """A function that replaces the first word of each rule by the second, or removes it if there is no second."""
     known: dict[str, str] = {}
     for line in rules.splitlines():
         words = line.split()
@@ -204,7 +204,7 @@ def dictionary(definition: Definition) -> Dictionary:
 
 
 class Dictionaries:
-    """Those that the tokens of one kind go to. What they find is kept by the object, so there is one for the same."""
+    """The dictionaries for one kind of token. Results are cached by object, so equal lists share one object."""
 
     __slots__ = ("_each",)
 
@@ -212,7 +212,7 @@ class Dictionaries:
         self._each = tuple(each)
 
     def look_up(self, word: str) -> Found | None:
-        """What the first one finds that knows the word; None when none does."""
+        """The result of the first dictionary that knows the word; None when none does."""
         for look_up in self._each:
             found = look_up(word)
             if found is not None and not found.passed_on:

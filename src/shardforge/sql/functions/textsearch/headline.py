@@ -312,7 +312,7 @@ def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, option
 
 
 def headline_of_json(config: Configuration, document: str, query: str, options: str = "") -> str:
-    """The same of json, whose other parts stay as they are written."""
+    """ts_headline over the strings of a json document. Its other parts stay as written."""
 
     def text(tree: Any) -> str:
         if isinstance(tree, Number):

@@ -1,4 +1,4 @@
-"""What asks the parser and dictionaries of text search: ts_parse, ts_token_type, ts_lexize, ts_debug, unaccent.
+"""Functions that inspect the parser and dictionaries: ts_parse, ts_token_type, ts_lexize, ts_debug, unaccent.
 
 Source: PostgreSQL 15, src/backend/tsearch/wparser.c, src/backend/catalog/system_functions.sql.
 """
@@ -58,7 +58,7 @@ def ts_lexize(context: EvalContext, dictionary: int, word: str) -> Array | None:
 
 @implements("unaccent(regdictionary,text)", context=True)
 def unaccent_by(context: EvalContext, dictionary: int, text: str) -> str:
-    """What a dictionary makes of a whole text; the text, if it leaves that as it is."""
+    """Apply a dictionary to a whole text. The text stays as it is when the dictionary has no result."""
     found = dictionary_of(context, dictionary)(text)
     return text if found is None else found.lexeme
 
@@ -80,5 +80,5 @@ def ts_debug(context: EvalContext, configuration: int, text: str) -> Iterator[_R
 
 @implements("ts_debug(text)", context=True)
 def ts_debug_by_default(context: EvalContext, text: str) -> Iterator[_Row]:
-    """The same with the session's configuration."""
+    """ts_debug with the session's configuration."""
     return ts_debug(context, current(context), text)

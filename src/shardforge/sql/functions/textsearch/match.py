@@ -24,7 +24,7 @@ Find = Callable[[Word], "Places | None"]
 
 
 def finder(vector: TsVector) -> Find:
-    """Where the words of a query are in a vector."""
+    """A function that finds the positions of a query's word in a vector."""
 
     def find(word: Word) -> Places | None:
         yield_point()
@@ -56,7 +56,7 @@ def matches(vector: TsVector, query: Query | None) -> bool:
 
 
 def holds(tree: Query, find: Find) -> bool:
-    """The same with another way to find words."""
+    """Whether a query matches, given a function that finds its words."""
     if isinstance(tree, Word):
         return find(tree) is not None
     if isinstance(tree, Not):
@@ -70,7 +70,7 @@ def holds(tree: Query, find: Find) -> bool:
 
 
 class _Found(NamedTuple):
-    """Where a part of a phrase ends; `negated`: everywhere else. `width`: how far before it begins."""
+    """The positions where part of a phrase ends, or all others if `negated`. It begins `width` earlier."""
 
     ends: frozenset[int]
     negated: bool
@@ -83,7 +83,7 @@ class _Found(NamedTuple):
 
 
 def _phrase(tree: Query, find: Find) -> _Found | None:
-    """Where the part of a phrase is; None when a word is there without its places, so that nobody can know."""
+    """The positions of part of a phrase; None when they are unknown because a word has no positions."""
     if isinstance(tree, Word):
         places = find(tree)
         return None if places == () else _Found(frozenset(place >> 2 for place in places or ()), False, 0)
@@ -127,7 +127,7 @@ def _both(left: _Found, right: _Found, width: int) -> _Found:
 # ---------------------------------------------------------------- ranking
 
 _USUAL: Final = (single(0.1), single(0.2), single(0.4), 1.0)
-"""Of D, C, B and A."""
+"""The default weights of D, C, B and A."""
 _NOWHERE: Final = ((POSITION_MAX - 1) << 2,)
 _ALL_ONES: Final = 1.64493406685
 
@@ -209,7 +209,7 @@ def _normalized(rank: float, vector: TsVector, method: int, *, base: float, spre
 
 
 def rank(weights: Array | None, vector: TsVector, query: str, method: int = 0) -> float:
-    """How well a vector matches by how often the words are there, and how near each other."""
+    """Rank a vector by the frequency and proximity of the query's words."""
     tree = parse_query(query)
     if not vector or tree is None:
         return 0.0
@@ -260,7 +260,7 @@ def _add(known: dict[Word, list[int]], occurrence: _Occurrence) -> None:
 
 
 def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: int = 0) -> float:
-    """How well a vector matches by how short the stretches are in which it does."""
+    """Rank a vector by cover density: shorter matching stretches count more."""
     tree = parse_query(query)
     if not vector or tree is None:
         return 0.0

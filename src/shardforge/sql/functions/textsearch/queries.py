@@ -25,7 +25,7 @@ def ts_stat(context: EvalContext, query: str) -> Any:
 
 @implements("ts_stat2", context=True, needs_leader=True)
 def ts_stat_by_weight(context: EvalContext, query: str, weights: str) -> Any:
-    """The same of the places that have one of the weights."""
+    """ts_stat over the positions that have one of the weights."""
     return context.session.routines.call(
         Use(STATISTICS_BY_WEIGHT, (oids.TEXT, oids.TEXT), oids.RECORD), (query, weights)
     )

@@ -20,7 +20,7 @@ class _Node(NamedTuple):
     """A word, or an operator with any number of operands, the last of the text first."""
 
     key: tuple[Any, ...]
-    """By this nodes are sorted and found to be equal. Weights and prefixes do not count."""
+    """The key by which nodes are sorted and compared. Weights and prefixes do not count."""
     word: Word | None = None
     op: str = ""
     operands: tuple[_Node, ...] = ()

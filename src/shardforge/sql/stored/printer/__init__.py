@@ -34,7 +34,7 @@ from shardforge.sql.stored.shown import Reader
 __all__ = ["Style", "body_text", "policy_text", "pretty_text", "rule_text", "view_rule_text", "view_text"]
 
 _REGISTERED = (comparisons,)
-"""It registers what it prints when it is imported, as the modules that the queries import do."""
+"""Modules that register their printers when they are imported. The query modules import the others."""
 _SIDES = ("old", "new")
 BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""

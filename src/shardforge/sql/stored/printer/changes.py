@@ -114,7 +114,7 @@ def _inserted(p: Printer, node: Node, columns: Sequence[str]) -> str:
 
 
 def _width(p: Printer, select: Node) -> int:
-    """How many columns a query has."""
+    """The number of a query's columns."""
     while "larg" in select:
         select = select["larg"]
     if "valuesLists" in select:

@@ -244,7 +244,7 @@ def _boolean_test(p: Printer, node: Node) -> Term:
 
 
 def _beside_query(p: Printer, names: Sequence[str], left: Node, bound: tree.Expression) -> tuple[str, str]:
-    """What is compared with the rows of a subquery, and the operator."""
+    """The text of the left operand of a comparison with a subquery, and the operator."""
     assert isinstance(bound, tree.Subquery), "that is what the comparison becomes"
     texts, operators = [], []
     for member, output in zip(_row_members(p, left) or [_member(p, left)], bound.query.outputs, strict=True):

@@ -167,7 +167,7 @@ def _grouping(p: Printer, node: Node) -> Term:
 
 
 def key_text(p: Printer, term: Term, type_oid: int) -> str:
-    """A key of ORDER BY, GROUP BY or their kin. It must not be read as a position, or as CUBE or ROLLUP."""
+    """A key of ORDER BY, GROUP BY or a similar clause. It must not read as a position, or as CUBE or ROLLUP."""
     if term.kind is Kind.CONSTANT and term.text == term.core:
         return f"{term.text}::{p.reader.type_name(type_oid)}"
     if term.kind in (Kind.CONSTANT, Kind.COLUMN, Kind.WHOLE_ROW):
@@ -176,7 +176,7 @@ def key_text(p: Printer, term: Term, type_oid: int) -> str:
 
 
 def direction(sort: Node) -> str:
-    """What follows the key of a SortBy."""
+    """The direction and NULLS order that follow the key of a SortBy."""
     operator = "".join(strings(sort.get("useOp", []))[-1:])
     descending = sort.get("sortby_dir") == "SORTBY_DESC" or ">" in operator
     nulls = sort.get("sortby_nulls")

@@ -47,7 +47,7 @@ class Entry:
 
     @property
     def bound(self) -> list[RangeColumn]:
-        """Its columns as the binder knows them."""
+        """The item's columns as the binder knows them."""
         return [column for column in self.item.columns if not column.hidden]
 
 
@@ -83,9 +83,9 @@ class RangeNames:
         """The aliases that are not printed: see `View.former_names`."""
         self._taken: set[str] = set()
         self._entries: dict[int, Entry] = {}
-        """By id() of the item."""
+        """The entries, by id() of their item."""
         self._places: dict[int, tuple[Entry, int]] = {}
-        """By id() of a column."""
+        """The entry and position of each column, by its id()."""
 
     @contextmanager
     def query(

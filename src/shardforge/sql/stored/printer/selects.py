@@ -22,7 +22,7 @@ from shardforge.sql.stored.printer.state import BREAK, HALF_STEP, STEP, Printer
 from shardforge.sql.stored.printer.terms import Kind, Term
 
 VALUES_NAME: Final = "*VALUES*"
-"""What PostgreSQL calls the rows of a VALUES that needs a name."""
+"""PostgreSQL's name for the rows of a VALUES that needs one."""
 _OWN_CLAUSES: Final = ("withClause", "sortClause", "limitCount", "limitOffset", "lockingClause")
 _STRENGTHS: Final = {
     "LCS_FORKEYSHARE": "KEY SHARE",
@@ -81,7 +81,7 @@ def statement(
 
 
 def lead(p: Printer) -> str:
-    """What stands before a statement's first word."""
+    """The text before a statement's first word."""
     return " " if p.style.lines else ""
 
 

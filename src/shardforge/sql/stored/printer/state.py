@@ -25,7 +25,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import output_function
 
 STEP: Final = 8
-"""How far a query's contents are indented."""
+"""The indentation of a query's contents."""
 HALF_STEP: Final = 4
 BREAK: Final = "\0"
 """Marks a new line, before which spaces are dropped. No SQL text holds this character."""
@@ -34,7 +34,7 @@ _ANY_ROW: Final = (oids.RECORD, oids.RECORD_ARRAY)
 
 
 class Style(NamedTuple):
-    """How a definition is laid out."""
+    """The layout options of a printed definition."""
 
     pretty: bool = False
     """Whether parentheses that precedence makes needless are left out."""
@@ -226,7 +226,7 @@ class Printer:
             self.qualifies = before
 
     def appended(self, text: str, item: str, *, breaks: bool = False) -> str:
-        """What goes between `text` and the next item of its list. `breaks`: the item begins a line in any case."""
+        """The separator between `text` and the next item of its list. `breaks`: the item always begins a line."""
         if self.style.width < 0 or item.startswith(BREAK):
             return ", "
         used = len(text) - text.rfind(BREAK) - 1 + len(", ")

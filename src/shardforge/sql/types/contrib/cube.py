@@ -88,7 +88,7 @@ class _Reader:
         self.go_on()
 
     def go_on(self) -> None:
-        """To the next token, "" at the end."""
+        """Advance to the next token, which is "" at the end."""
         yield_point()
         found = _TOKEN.match(self.text, self.at)
         assert found is not None, "any text has a next token or ends"
@@ -106,7 +106,7 @@ class _Reader:
         self.go_on()
 
     def numbers(self) -> list[str]:
-        """At least one number."""
+        """Read a list of at least one number."""
         found: list[str] = Pile() if len(self.text) > sliced.STRETCH else []
         while True:
             if self.token in ("", *"()[],") or not (len(self.token) > 1 or self.token.isdigit()):

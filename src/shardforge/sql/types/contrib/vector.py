@@ -111,7 +111,7 @@ def _typmod(numbers: list[int]) -> int:
 
 
 def order_of(value: bytes) -> tuple[float, ...]:
-    """What a vector is ordered by: its numbers, one after the other."""
+    """The sort key of a vector: its numbers in order."""
     return tuple(numbers_of(value).tolist())
 
 

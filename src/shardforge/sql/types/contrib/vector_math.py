@@ -19,7 +19,7 @@ from shardforge.sql.types.values import Array
 
 
 def _pair(left: bytes, right: bytes) -> tuple[Any, Any]:
-    """Both as arrays. Raises: 22000 when their dimensions differ."""
+    """Two vectors as NumPy arrays. Raises: 22000 when their dimensions differ."""
     if len(left) != len(right):
         raise data_error(f"different vector dimensions {len(left) // 4} and {len(right) // 4}")
     return numbers_of(left), numbers_of(right)
@@ -33,7 +33,7 @@ def vector_l2_squared_distance(left: bytes, right: bytes) -> float:
 
 
 def l2_distance(left: bytes, right: bytes) -> float:
-    """How far two points are apart: `<->`."""
+    """The Euclidean distance: `<->`."""
     return math.sqrt(vector_l2_squared_distance(left, right))
 
 
@@ -59,7 +59,7 @@ def cosine_distance(left: bytes, right: bytes) -> float:
 
 
 def vector_spherical_distance(left: bytes, right: bytes) -> float:
-    """The angle between unit vectors, as a share of half a turn."""
+    """The angle between unit vectors, divided by pi."""
     return math.acos(max(-1.0, min(1.0, inner_product(left, right)))) / math.pi
 
 
@@ -70,12 +70,12 @@ def l1_distance(left: bytes, right: bytes) -> float:
 
 
 def vector_dims(value: bytes) -> int:
-    """How many numbers it has."""
+    """The number of dimensions."""
     return len(value) // 4
 
 
 def vector_norm(value: bytes) -> float:
-    """Its length."""
+    """The Euclidean norm."""
     numbers = numbers_of(value).astype("f8")
     return math.sqrt(float(np.dot(numbers, numbers)))
 
@@ -138,7 +138,7 @@ def vector(value: bytes, typmod: int, explicit: bool) -> Any:
 
 
 def sum_with(total: tuple[int, Any] | None, value: bytes) -> tuple[int, Any]:
-    """How many vectors there were, and their sum in double precision, with one more. Raises: 22000."""
+    """Add a vector to a running count and a sum in double precision. Raises: 22000."""
     numbers = numbers_of(value).astype("f8")
     if total is None:
         return 1, numbers

@@ -1,4 +1,4 @@
-"""The date/time family: date, time, timetz, timestamp and timestamptz as the registry sees them.
+"""The codecs of date, time, timetz, timestamp and timestamptz.
 
 Text and binary forms live in datetime_text; here are only the codecs and their precision modifiers.
 Source: PostgreSQL 15, section 8.5.

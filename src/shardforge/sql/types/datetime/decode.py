@@ -112,7 +112,7 @@ def decode_clock_time(text: str, *, minute_to_second: bool = False) -> tuple[int
 
 
 class Decoded:
-    """What the text said: a `special` value ("epoch", "early", "late"), or fields and an offset.
+    """A decoded date/time text: a `special` value ("epoch", "early", "late"), or fields and an offset.
 
     `offset` is seconds EAST, None when the text named no zone.
     """
@@ -134,7 +134,7 @@ class Decoded:
 
 
 class _Decoder:
-    """One reading of one token list; `out.seen` is the set of fields met, each at most once."""
+    """Decodes one token list. `out.seen` holds the fields met so far, and each may appear once."""
 
     def __init__(self, tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) -> None:
         self.tokens = tokens

@@ -44,7 +44,7 @@ from shardforge.sql.types.values import TimeTz
 
 
 class Settings(Protocol):
-    """What of a session's settings these types look at."""
+    """The session settings that date/time types read."""
 
     @property
     def timezone(self) -> str:
@@ -96,7 +96,7 @@ _HOURS_EAST = {
     **{f"{'+' if hours >= 0 else '-'}{abs(hours):02}": hours * 3600 for hours in range(-15, 16)},
 }
 _MICROSECONDS = 26
-"""How long ISO text is with six digits after the point."""
+"""The length of an ISO timestamp with six digits after the point."""
 
 
 def _fast_timestamp(text: str) -> tuple[int, int | None] | None:
@@ -126,7 +126,7 @@ def _fast_timestamp(text: str) -> tuple[int, int | None] | None:
 
 
 def _regular_timestamp(text: str) -> tuple[int, int | None] | None:
-    """The same for every form of ISO text."""
+    """Parse a timestamp in any form of ISO text; None for other text."""
     match = _ISO.fullmatch(text)
     if match is None:
         return None

@@ -34,7 +34,7 @@ _MAX_POSIX_HOURS = 167
 
 
 class Zone(Protocol):
-    """What the types need to know of a zone. `micros` are since 2000-01-01."""
+    """A time zone, as the types use it. `micros` count from 2000-01-01."""
 
     name: str
     fixed_offset: int | None

@@ -13,7 +13,7 @@ from shardforge.scheduler.yielding import yield_point
 
 
 class Problem(enum.Enum):
-    """Why date/time text is refused."""
+    """The reason why a date/time text is refused."""
 
     BAD_FORMAT = 1
     FIELD_OVERFLOW = 2
@@ -69,7 +69,7 @@ class FieldKind(enum.Enum):
 
 
 class Word(enum.Enum):
-    """What a key word of date/time input means."""
+    """The meaning of a keyword in date/time input."""
 
     RESERVED = 1
     MONTH = 2
