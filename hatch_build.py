@@ -38,7 +38,7 @@ COMPILED: Final = {
     "server": "begun formats sessions statement_log steps",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
-        "asides backend connection conversation extended flow frontend journal output remote "
+        "backend connection control conversation extended flow frontend journal output remote "
         "remote_statements rows statement_timer upstream"
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",

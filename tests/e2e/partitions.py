@@ -136,12 +136,12 @@ class Proxies:
 
     def __init__(self) -> None:
         self._cuts: set[frozenset[int]] = set()
-        self._doors: list[socket.socket] = []
+        self._relays: list[socket.socket] = []
 
     def place(self, number: int, server: ServerProcess) -> None:
         """A proxy that the other nodes dial."""
         door = socket.create_server(("127.0.0.1", 0))
-        self._doors.append(door)
+        self._relays.append(door)
         advertised = f"127.0.0.1:{door.getsockname()[1]}"
         server.settings = {**server.settings, "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS": advertised}
         accept = threading.Thread(target=self._accept, args=(door, number, server), daemon=True)
@@ -171,7 +171,7 @@ class Proxies:
 
     def close(self) -> None:
         """Accept nothing any more."""
-        for door in self._doors:
+        for door in self._relays:
             with suppress(OSError):
                 door.shutdown(socket.SHUT_RDWR)
             door.close()

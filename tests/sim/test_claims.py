@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.server.pgwire import succession
-from shardforge.server.pgwire.greeting import Estate
+from shardforge.server.pgwire.greeting import SavedSession
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.run import simulate
@@ -47,12 +47,12 @@ def _exiles() -> Iterator[None]:
 def test_sessions_get_back_what_they_had_at_a_leader_that_crashed() -> None:
     kept: list[bool] = []
 
-    async def counted(session: RemoteSession, upstream: Any, estate: Estate) -> None:
+    async def counted(session: RemoteSession, upstream: Any, saved: SavedSession) -> None:
         try:
-            await resume(session, upstream, estate)
+            await resume(session, upstream, saved)
         finally:
-            if estate.claim.belongings.has_claims:
-                kept.append(session.belongings == estate.claim.belongings)
+            if saved.claim.restorable.has_claims:
+                kept.append(session.restorable == saved.claim.restorable)
 
     resume = succession._resume
     with patch.object(succession, "_resume", counted):

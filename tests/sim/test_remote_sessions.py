@@ -14,7 +14,7 @@ from shardforge.ids import Timestamp
 from shardforge.node import replica_reads
 from shardforge.node.commit_outcomes import CommitOutcomes
 from shardforge.node.replica_reads import ReplicaReads
-from shardforge.server.pgwire.asides import Asides
+from shardforge.server.pgwire.control import ControlMessages
 from shardforge.server.pgwire.journal import Journal
 from shardforge.shard.decisions import Decisions
 from shardforge.sim.cluster import SimNode
@@ -78,7 +78,7 @@ def _crashes_amid_commits() -> Iterator[None]:
 @contextmanager
 def _crashes_amid_permits(permit: Any) -> Iterator[None]:
     """The same, where the leading node has run the statements and commits by itself."""
-    with _crashes_after(Asides, "permit", permit, lambda asides: not asides._service.busy):
+    with _crashes_after(ControlMessages, "permit", permit, lambda control: not control._service.busy):
         yield
 
 
@@ -104,7 +104,7 @@ def _crashes_after(owner: type, name: str, method: Any, counts: Callable[[Any], 
 
 
 def test_a_commit_with_a_permit_happens_once() -> None:
-    with _crashes_amid_permits(Asides.permit):
+    with _crashes_amid_permits(ControlMessages.permit):
         for seed in range(2):
             assert not simulate(seed, minutes=MINUTES, workload="tickets", faults=("crash",), anywhere=True).violations
 

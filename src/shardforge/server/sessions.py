@@ -26,7 +26,7 @@ from shardforge.sql.remote.replicas import Outcomes, Replicas
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Process
-from shardforge.sql.session.restorable import belongings_of
+from shardforge.sql.session.restorable import restorable_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.parameters import normalized, usable
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE
@@ -363,11 +363,11 @@ class Sessions:
 def _has_claims(session: Session, term: int) -> bool:
     """Whether a client of this node has something that an earlier serving term than this one holds for it."""
     if isinstance(session, RemoteSession):
-        return session.term < term and session.belongings.has_claims
-    if session.client_node is not None or session.instance.catalog.term >= term:
+        return session.term < term and session.restorable.has_claims
+    if session.gateway is not None or session.instance.catalog.term >= term:
         return False
-    belongings = belongings_of(session)
-    return belongings is not None and belongings.has_claims
+    restorable = restorable_of(session)
+    return restorable is not None and restorable.has_claims
 
 
 def _become(session: Session, role: str) -> None:

@@ -52,7 +52,7 @@ RESULT_BYTES = 4 * 1024 * 1024 - 64 * 1024
 """What a client takes that has not asked for more: gRPC's usual limit, less room for what is around a result."""
 NO_SETTINGS = {"user", "database", "options", "replication"}
 """What a start-up packet has beside settings."""
-TURN_ROWS = 1000
+SLICE_ROWS = 1000
 """So many rows are packed before others have a turn: about 5 ms."""
 RETRIES_MAX = 100
 RETRIED = ("40001", "40P01")
@@ -289,8 +289,8 @@ class _Run:
             return [tail_of(outcome.complete(0))]
         writer = ResultWriter(outcome.columns, self._session.settings, budget)
         async for batch in outcome.batches or once(outcome.rows or []):
-            for start in range(0, len(batch), TURN_ROWS):
-                writer.add(batch[start : start + TURN_ROWS])
+            for start in range(0, len(batch), SLICE_ROWS):
+                writer.add(batch[start : start + SLICE_ROWS])
                 await asyncio.sleep(0)  # the others, and the other nodes, have their turns too
         tag = outcome.complete(writer.count)
         return writer.finish(f"SELECT {writer.count}" if tag == "SELECT" else tag)

@@ -114,7 +114,7 @@ class Gateway:
         self._made = 0
         self._pipes: set[Pipe] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._doors: dict[NodeId, asyncio.Server] = {}
+        self._relays: dict[NodeId, asyncio.Server] = {}
         self._stopping = False
 
     # ---- coming in -------------------------------------------------------------------------------
@@ -198,12 +198,12 @@ class Gateway:
 
     # ---- going out -------------------------------------------------------------------------------
 
-    async def door_to(self, node: NodeId) -> str:
+    async def socket_to(self, node: NodeId) -> str:
         """The path of a socket whose connections are joined to the gRPC server of another node."""
         assert self._folder is not None, "asked by the server, which has been started"
         path = str(self._folder / f"n{node}")
-        if node not in self._doors:
-            self._doors[node] = await asyncio.get_running_loop().create_unix_server(lambda: self._leaving(node), path)
+        if node not in self._relays:
+            self._relays[node] = await asyncio.get_running_loop().create_unix_server(lambda: self._leaving(node), path)
         return path
 
     def _leaving(self, node: NodeId) -> asyncio.Protocol:
@@ -245,8 +245,8 @@ class Gateway:
             await asyncio.gather(self._starting, return_exceptions=True)
         if self._service is not None:
             await self._service.stop(seconds)
-        for door in self._doors.values():
-            door.close()
+        for relay in self._relays.values():
+            relay.close()
         for pipe in list(self._pipes):
             pipe.abort()
         tasks = list(self._tasks)

@@ -64,10 +64,10 @@ def origin_in(metadata: Metadata, link: Client) -> Client:
 
 
 class Passing:
-    """Channels to other nodes. `door_to` gives the socket that leads to one."""
+    """Channels to other nodes. `socket_to` gives the socket that leads to one."""
 
-    def __init__(self, door_to: Callable[[NodeId], Awaitable[str]]) -> None:
-        self._door_to = door_to
+    def __init__(self, socket_to: Callable[[NodeId], Awaitable[str]]) -> None:
+        self._socket_to = socket_to
         self._channels: dict[NodeId, Channel] = {}
 
     async def call(self, node: NodeId, method: str, request: bytes, context: ServicerContext, client: Client) -> bytes:
@@ -99,7 +99,7 @@ class Passing:
         return answer
 
     async def _channel(self, node: NodeId) -> Channel:
-        path = await self._door_to(node)
+        path = await self._socket_to(node)
         found = self._channels.get(node)
         if found is None:
             found = grpc.aio.insecure_channel(f"unix:{path}", options=OPTIONS)

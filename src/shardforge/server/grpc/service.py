@@ -86,7 +86,7 @@ class Service:
         self._gateway = gateway
         self._sessions = gateway.sessions
         self._cluster = gateway.cluster
-        self._passing = Passing(gateway.door_to)
+        self._passing = Passing(gateway.socket_to)
         self._passwords = Passwords(gateway.blocking)
         self._health = Health({"", SERVICE}, self._takes_statements)
         self._grpc = grpc.aio.server(options=OPTIONS)

@@ -25,7 +25,7 @@ from shardforge.ports import CALL_SECONDS, CallHandler, refused
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler
-from shardforge.server.peer.opening import Doorstep, Standing, answer, authenticated, dial, tune
+from shardforge.server.peer.opening import Handshake, Standing, answer, authenticated, dial, tune
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 
 SpliceHandler = Callable[[NodeId, bytes, asyncio.Transport], Callable[[], asyncio.Protocol]]
@@ -170,11 +170,11 @@ class PeerNetwork:
         """
         refusals: list[NetworkError] = []
 
-        async def dial_anybody(_: NodeId, address: str) -> Doorstep:
+        async def dial_anybody(_: NodeId, address: str) -> Handshake:
             dialled = await dial(address, 0, Hello("", self.node), self._dialling, self._key.secret)
             if dialled.proven or not self._key.secret:
-                return dialled.doorstep
-            dialled.doorstep.transport.abort()
+                return dialled.handshake
+            dialled.handshake.transport.abort()
             if not dialled.challenged:
                 raise NetworkError(f"the node at {address} has no cluster key yet", "57P03")
             refusals.append(NetworkError(f"the cluster at {address} has another key", "28000", hint=KEY_HINT))
@@ -197,14 +197,14 @@ class PeerNetwork:
     ) -> asyncio.Transport:
         """A new connection to `node` as a pipe, with the protocol of `make` on it. Raises DatabaseError."""
         peer = self._peer(node)
-        doorstep = await self._dial(node, peer.address, splice=preamble)
-        return doorstep.hand_over(make)
+        handshake = await self._dial(node, peer.address, splice=preamble)
+        return handshake.hand_over(make)
 
     def on_splice(self, handler: SpliceHandler) -> None:
         """Who takes the pipes that other nodes open."""
         self._splice = handler
 
-    # ---- figures ---------------------------------------------------------------------------------
+    # ---- metrics ---------------------------------------------------------------------------------
 
     @property
     def frames_dropped(self) -> int:
@@ -250,44 +250,44 @@ class PeerNetwork:
             raise _unknown(node)
         return peer
 
-    async def _dial(self, node: NodeId, address: str, splice: bytes | None = None) -> Doorstep:
+    async def _dial(self, node: NodeId, address: str, splice: bytes | None = None) -> Handshake:
         hello = Hello(self.cluster_id, self.node, splice=splice)
-        doorstep, theirs, proven, _ = await dial(address, node, hello, self._dialling, self._key.secret)
+        handshake, theirs, proven, _ = await dial(address, node, hello, self._dialling, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
-            doorstep.transport.abort()
+            handshake.transport.abort()
             raise NetworkError(
                 f'at {address} there is node {theirs.node} of cluster "{theirs.cluster_id}", not node {node} of '
                 f'cluster "{self.cluster_id}"',
                 "08006",
             )
         if self._key.required and not proven:
-            doorstep.transport.abort()
+            handshake.transport.abort()
             raise NetworkError(f"the node at {address} does not prove the cluster key", "28000")
         if theirs.highest < codec.HIGHEST_VERSION:
             self._older.add(node)
         else:
             self._older.discard(node)
-        return doorstep
+        return handshake
 
     # ---- accepting -------------------------------------------------------------------------------
 
     def accept(self) -> asyncio.Protocol:
         """The protocol for a connection that another node opens; its first byte is the magic's."""
-        return Doorstep(lambda doorstep: self.spawn(self._greet(doorstep)))
+        return Handshake(lambda handshake: self.spawn(self._greet(handshake)))
 
-    async def _greet(self, doorstep: Doorstep) -> None:
+    async def _greet(self, handshake: Handshake) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
 
         def judge(hello: Hello, standing: Standing) -> Hello:
             self._judge(hello, standing)
-            making.append(self._maker(hello, standing, doorstep.transport))
+            making.append(self._maker(hello, standing, handshake.transport))
             return Hello(self.cluster_id, self.node)
 
         try:
-            theirs = await answer(doorstep, self._accepting, self.node, self._key.secret, judge)
-            doorstep.hand_over(making[0])
+            theirs = await answer(handshake, self._accepting, self.node, self._key.secret, judge)
+            handshake.hand_over(making[0])
         except DatabaseError as error:
-            address = doorstep.transport.get_extra_info("peername")
+            address = handshake.transport.get_extra_info("peername")
             log.warning("a connection from %s was refused: %s", address, error.message)
             return
         if theirs.cluster_id and theirs.splice is None and theirs.node in self._peers:

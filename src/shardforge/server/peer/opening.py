@@ -1,6 +1,6 @@
 """The beginning of a connection between nodes, from both sides: magic, TLS, and who is there.
 
-Until it is over, little is read and nothing is believed. Then `Doorstep.hand_over` puts the connection's real
+Until it is over, little is read and nothing is believed. Then `Handshake.hand_over` puts the connection's real
 protocol in its place, with whatever has arrived behind the opening.
 """
 
@@ -47,17 +47,17 @@ class Standing(IntEnum):
 class Dialled(NamedTuple):
     """The node that has answered."""
 
-    doorstep: Doorstep
+    handshake: Handshake
     hello: Hello
     proven: bool
     challenged: bool
     """Whether both sides hold a cluster key. If it is not `proven` all the same, their keys differ."""
 
 
-class Doorstep(asyncio.Protocol):
+class Handshake(asyncio.Protocol):
     """Reads a connection's opening piece by piece."""
 
-    def __init__(self, opened: Callable[[Doorstep], None] | None = None) -> None:
+    def __init__(self, opened: Callable[[Handshake], None] | None = None) -> None:
         self.transport: asyncio.Transport
         self._opened = opened
         self._unread = bytearray()
@@ -176,16 +176,16 @@ def trusted(transport: asyncio.BaseTransport) -> bool:
 async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None, secret: str) -> Dialled:
     """Connect to `node`, 0 for any, at `address`. Raises NetworkError, its own refusal included."""
     host, port = split_address(address)
-    doorstep: Doorstep | None = None
+    handshake: Handshake | None = None
     try:
         async with asyncio.timeout(DIAL_SECONDS):
-            _, doorstep = await asyncio.get_running_loop().create_connection(Doorstep, host, port)
-            tune(doorstep.transport)
-            await _ask_for_tls(doorstep, host, tls)
-            return await _introduce(doorstep, node, hello, secret if tls is None else "")
+            _, handshake = await asyncio.get_running_loop().create_connection(Handshake, host, port)
+            tune(handshake.transport)
+            await _ask_for_tls(handshake, host, tls)
+            return await _introduce(handshake, node, hello, secret if tls is None else "")
     except BaseException as error:
-        if doorstep is not None:
-            doorstep.transport.abort()
+        if handshake is not None:
+            handshake.transport.abort()
         if isinstance(error, TimeoutError):
             raise NetworkError(f"{address} does not answer", "08006") from error
         if isinstance(error, OSError):  # TLS's errors among them
@@ -194,41 +194,41 @@ async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None
         raise
 
 
-async def _ask_for_tls(doorstep: Doorstep, host: str, tls: ssl.SSLContext | None) -> None:
+async def _ask_for_tls(handshake: Handshake, host: str, tls: ssl.SSLContext | None) -> None:
     wanted = codec.CLEAR if tls is None else codec.TLS
-    doorstep.transport.write(codec.MAGIC + wanted)
-    agreed = await doorstep.exactly(1)
+    handshake.transport.write(codec.MAGIC + wanted)
+    agreed = await handshake.exactly(1)
     if agreed == codec.REFUSED:
-        raise codec.read_refusal(await doorstep.frame())
+        raise codec.read_refusal(await handshake.frame())
     if agreed != wanted:
         raise frames.malformed("an answer to the magic")
     if tls is not None:
-        await doorstep.start_tls(tls, host)
+        await handshake.start_tls(tls, host)
 
 
-async def _introduce(doorstep: Doorstep, node: int, hello: Hello, secret: str) -> Dialled:
+async def _introduce(handshake: Handshake, node: int, hello: Hello, secret: str) -> Dialled:
     if secret:
         hello = replace(hello, nonce=secrets.token_bytes(NONCE_BYTES))
-    doorstep.transport.write(codec.hello_frame(hello))
-    kind, payload = await doorstep.frame()
+    handshake.transport.write(codec.hello_frame(hello))
+    kind, payload = await handshake.frame()
     expected = b""
     if kind == frames.CHALLENGE and secret:
         proof, expected = codec.proofs(secret, codec.hello_payload(hello), payload, node)
-        doorstep.transport.write(frames.frame(frames.PROOF, proof))
-        kind, payload = await doorstep.frame()
+        handshake.transport.write(frames.frame(frames.PROOF, proof))
+        kind, payload = await handshake.frame()
     if kind != frames.HELLO:
         raise codec.read_refusal((kind, payload))
     theirs = codec.read_hello(payload)
     codec.check_versions(hello, theirs)
-    proven = hmac.compare_digest(theirs.proof, expected) if expected else authenticated(doorstep.transport)
-    return Dialled(doorstep, theirs, proven, bool(expected))
+    proven = hmac.compare_digest(theirs.proof, expected) if expected else authenticated(handshake.transport)
+    return Dialled(handshake, theirs, proven, bool(expected))
 
 
 # ---- whoever is dialled ------------------------------------------------------------------------------
 
 
 async def answer(
-    doorstep: Doorstep, tls: ssl.SSLContext | None, node: int, secret: str, judge: Callable[[Hello, Standing], Hello]
+    handshake: Handshake, tls: ssl.SSLContext | None, node: int, secret: str, judge: Callable[[Hello, Standing], Hello]
 ) -> Hello:
     """Who dialled this `node`, once `judge` has said whom to answer as. It refuses by raising DatabaseError.
 
@@ -236,42 +236,42 @@ async def answer(
     """
     try:
         async with asyncio.timeout(ACCEPT_SECONDS):
-            tune(doorstep.transport)
-            await _agree_on_tls(doorstep, tls)
-            kind, payload = await doorstep.frame()
+            tune(handshake.transport)
+            await _agree_on_tls(handshake, tls)
+            kind, payload = await handshake.frame()
             if kind != frames.HELLO:
                 raise frames.malformed("no hello")
             theirs, proof = codec.read_hello(payload), b""
             if theirs.nonce and secret:
-                proof = await _challenge(doorstep, secret, payload, node if theirs.cluster_id else 0)
-        standing = Standing.LOCAL if trusted(doorstep.transport) else Standing.UNKNOWN
+                proof = await _challenge(handshake, secret, payload, node if theirs.cluster_id else 0)
+        standing = Standing.LOCAL if trusted(handshake.transport) else Standing.UNKNOWN
         try:
-            mine = judge(theirs, Standing.PROVEN if proof or authenticated(doorstep.transport) else standing)
+            mine = judge(theirs, Standing.PROVEN if proof or authenticated(handshake.transport) else standing)
         except DatabaseError as error:
-            doorstep.transport.write(codec.refusal_frame(error))
+            handshake.transport.write(codec.refusal_frame(error))
             raise
     except BaseException as error:
-        doorstep.transport.close()
+        handshake.transport.close()
         if isinstance(error, OSError):  # a timeout among them
             raise NetworkError(f"a node did not introduce itself: {error!r}", "08006") from error
         raise
-    doorstep.transport.write(codec.hello_frame(replace(mine, proof=proof)))
+    handshake.transport.write(codec.hello_frame(replace(mine, proof=proof)))
     return theirs
 
 
-async def _challenge(doorstep: Doorstep, secret: str, hello: bytes, node: int) -> bytes:
+async def _challenge(handshake: Handshake, secret: str, hello: bytes, node: int) -> bytes:
     """Our own proof of the key if the dialler's is right, else nothing."""
     challenge = secrets.token_bytes(NONCE_BYTES)
-    doorstep.transport.write(frames.frame(frames.CHALLENGE, challenge))
-    kind, given = await doorstep.frame()
+    handshake.transport.write(frames.frame(frames.CHALLENGE, challenge))
+    kind, given = await handshake.frame()
     if kind != frames.PROOF:
         raise frames.malformed("no proof")
     expected, own = codec.proofs(secret, hello, challenge, node)
     return own if hmac.compare_digest(given, expected) else b""
 
 
-async def _agree_on_tls(doorstep: Doorstep, tls: ssl.SSLContext | None) -> None:
-    opening = await doorstep.exactly(codec.OPENING_BYTES)
+async def _agree_on_tls(handshake: Handshake, tls: ssl.SSLContext | None) -> None:
+    opening = await handshake.exactly(codec.OPENING_BYTES)
     wanted = opening[-1:]
     if opening[:-1] != codec.MAGIC or wanted not in (codec.TLS, codec.CLEAR):
         raise frames.malformed("an opening")
@@ -282,8 +282,8 @@ async def _agree_on_tls(doorstep: Doorstep, tls: ssl.SSLContext | None) -> None:
             "08P01",
             hint="Configure the certificates of all nodes alike.",
         )
-        doorstep.transport.write(codec.REFUSED + codec.refusal_frame(error))
+        handshake.transport.write(codec.REFUSED + codec.refusal_frame(error))
         raise error
-    doorstep.transport.write(wanted)
+    handshake.transport.write(wanted)
     if tls is not None:
-        await doorstep.start_tls(tls, None)
+        await handshake.start_tls(tls, None)

@@ -22,7 +22,7 @@ from shardforge.server.peer import frames
 from shardforge.server.peer.codec import decode_error
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
-from shardforge.server.peer.opening import Doorstep
+from shardforge.server.peer.opening import Handshake
 from shardforge.server.peer.unanswered import Unanswered, UnansweredCalls
 
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
@@ -96,7 +96,7 @@ class Peer:
         self,
         node: NodeId,
         address: str,
-        dial: Callable[[NodeId, str], Awaitable[Doorstep]],
+        dial: Callable[[NodeId, str], Awaitable[Handshake]],
         rng: random.Random,
         queue_bytes_max: int = QUEUE_BYTES_MAX,
     ) -> None:
@@ -212,12 +212,12 @@ class Peer:
         while True:
             address = self.address
             try:
-                doorstep = await self._dial(self.node, address)
+                handshake = await self._dial(self.node, address)
                 if address != self.address:  # it moved meanwhile
-                    doorstep.transport.abort()
+                    handshake.transport.abort()
                     continue
                 link = _Link(self, self._unanswered)
-                doorstep.hand_over(lambda made=link: made)  # type: ignore[misc]  # a default is bound now
+                handshake.hand_over(lambda made=link: made)  # type: ignore[misc]  # a default is bound now
             except DatabaseError as error:
                 self._not_reached(error)
             else:

@@ -373,15 +373,15 @@ class Connection(asyncio.Protocol):
                 raise
         else:
             return None
-        estate = await conversation.leave()
+        saved = await conversation.leave()
         self._forget_session()
         # While the client wants nothing and has nothing to lose, nobody has to lead.
-        if estate.journal.empty and not estate.claim.belongings.has_claims:
+        if saved.journal.empty and not saved.claim.restorable.has_claims:
             kind, body = await self.next_message()
             if kind == TERMINATE:
                 return None
             self.put_back(kind, body)
-        return await successor(self.sessions, self.forwarding, greeting, estate)
+        return await successor(self.sessions, self.forwarding, greeting, saved)
 
     @property
     def goes_on(self) -> bool:

@@ -16,18 +16,18 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.asides import NAMES, Asides
 from shardforge.server.pgwire.charsets import from_client
+from shardforge.server.pgwire.control import NAMES, ControlMessages
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
-from shardforge.server.pgwire.greeting import Closed, Estate
+from shardforge.server.pgwire.greeting import Closed, SavedSession
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.statement_timer import StatementTimer
-from shardforge.server.pgwire.succession import has_begun, own_estate
+from shardforge.server.pgwire.succession import has_begun, save_own_session
 from shardforge.server.sessions import TermEndedError
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
@@ -52,9 +52,9 @@ UNNAMED_PORTAL: Final = b"P\0"
 WHOLE_PORTAL: Final = b"\0\0\0\0\0"
 """What Execute mostly asks for: all rows of the unnamed portal."""
 
-TURN_NS: Final = 2_000_000
+SLICE_NS: Final = 2_000_000
 """So long one client's messages are answered before others have their turn."""
-TURN_MESSAGES: Final = 8
+SLICE_MESSAGES: Final = 8
 """How often it is looked at the clock."""
 
 
@@ -70,11 +70,11 @@ class Conversation:
         self.output.attach(connection.transport)
         origin, node = connection.origin, connection.origin_node
         self._service: TransactionService | None = None
-        self._asides: Asides | None = None
+        self._control: ControlMessages | None = None
         if origin is not None and origin.runs_statements and node is not None:
             self._service = TransactionService(self.session, node, connection.abort, self._step_ended)
-            self._asides = Asides(self.session, self._service, self.output, replays=origin.replays)
-            self._asides.ticket(greeting.ticket)
+            self._control = ControlMessages(self.session, self._service, self.output, replays=origin.replays)
+            self._control.ticket(greeting.ticket)
             connection.sessions.steps.add(node, self._service.number, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
@@ -91,7 +91,7 @@ class Conversation:
         self._kind = "other"
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
-        self._turn_ends = 0
+        self._slice_ends = 0
         """When the flow gives others a turn; 0: it has just waited."""
         self.wants_index = False
         """Whether the next message is answered at once when there is a read index (`txn.read_index`)."""
@@ -122,12 +122,12 @@ class Conversation:
             try:
                 if not output.writable:
                     await output.drained()
-                elif self._now_ns() > self._turn_ends:
-                    if self._turn_ends:
+                elif self._now_ns() > self._slice_ends:
+                    if self._slice_ends:
                         await (
-                            yielding.next_turn() if len(self._connection.coming) > TURN_MESSAGES else asyncio.sleep(0)
+                            yielding.next_turn() if len(self._connection.coming) > SLICE_MESSAGES else asyncio.sleep(0)
                         )
-                    self._turn_ends = self._now_ns() + TURN_NS
+                    self._slice_ends = self._now_ns() + SLICE_NS
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it
                 raise
@@ -139,7 +139,7 @@ class Conversation:
                     self._ignored()
                 continue
             if kind == TERMINATE:
-                self.session.client_node = None  # it claims nothing at another leader
+                self.session.gateway = None  # it claims nothing at another leader
                 output.send_due()
                 return
             self._taken(kind, body)
@@ -159,8 +159,8 @@ class Conversation:
 
     def _ignored(self) -> None:
         """A message that asks for ReadyForQuery gets none."""
-        if self._asides is not None:
-            self._asides.ignored()
+        if self._control is not None:
+            self._control.ignored()
 
     def greet(self) -> None:
         """Tell the client that it is in, and what it has to know."""
@@ -183,12 +183,12 @@ class Conversation:
             return 0
         immediate, settings = self._immediate, self.session.settings
         count = 0
-        many = len(messages) > TURN_MESSAGES
-        self._turn_ends = self._now_ns() + TURN_NS if many else 0
+        many = len(messages) > SLICE_MESSAGES
+        self._slice_ends = self._now_ns() + SLICE_NS if many else 0
         try:
             for count, (kind, sent) in enumerate(messages):
                 body = sent if settings.client_encoding == UTF8 else from_client(kind, sent, settings.client_encoding)
-                if many and count % TURN_MESSAGES == 0 and not self._may_go_on():
+                if many and count % SLICE_MESSAGES == 0 and not self._may_go_on():
                     return count
                 if len(body) > LARGE_BYTES:
                     return count  # it takes long in any case
@@ -210,7 +210,7 @@ class Conversation:
         raise AssertionError("sessions that another node holds want one")
 
     def _may_go_on(self) -> bool:
-        return self.output.writable and self._now_ns() <= self._turn_ends
+        return self.output.writable and self._now_ns() <= self._slice_ends
 
     def idle(self) -> None:
         """Nothing more to read now: write, and start the idle clocks; a COPY that waits for rows is not idle."""
@@ -229,7 +229,7 @@ class Conversation:
     def waits(self) -> None:
         """What is under way waits for something: the client need not, for what has been answered."""
         self.output.send_due()
-        self._turn_ends = 0
+        self._slice_ends = 0
 
     def _idle_too_long(self) -> None:
         if self.session.in_block:
@@ -264,11 +264,13 @@ class Conversation:
         if self.ending:
             self._connection.loop.call_soon(self._connection.shut_down)  # its answer leaves first
 
-    async def leave(self) -> Estate:
+    async def leave(self) -> SavedSession:
         """End the session; what the next one has to know."""
         lost = not self._skipping and self.session.status != "E" and not self.at_rest
         self.output.flush()
-        return await own_estate(self.session, self._extended.empty, self.close, skipping=self._skipping, lost=lost)
+        return await save_own_session(
+            self.session, self._extended.empty, self.close, skipping=self._skipping, lost=lost
+        )
 
     def cancel_at_other_node(self) -> None:
         """Cancel what another node does for the client: here, the one that it is connected to."""
@@ -351,15 +353,15 @@ class Conversation:
             for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self._ready()
-        elif kind == NAMES and self._asides is not None:
-            self._asides.take_names(body)
+        elif kind == NAMES and self._control is not None:
+            self._control.take_names(body)
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 
     async def _finish_batch(self) -> None:
         """Commit the implicit transaction, if there is one."""
-        if self._asides is not None:
-            self._asides.ends_batch = True
+        if self._control is not None:
+            self._control.ends_batch = True
         await self.session.finish_implicit()
 
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
@@ -394,9 +396,9 @@ class Conversation:
 
     def _tell_news(self, *, ran: bool = False) -> None:
         """Tell the node that runs the session's statements, if one does, what has changed; `ran`: by one run here."""
-        if self._asides is not None:
-            self._asides.ends_batch = False
-            self._asides.news(ran=ran)
+        if self._control is not None:
+            self._control.ends_batch = False
+            self._control.news(ran=ran)
 
     async def _failed(self, error: DatabaseError) -> None:
         session, connection = self.session, self._connection
@@ -527,8 +529,8 @@ class Conversation:
         return True
 
     def _flush(self, _: bytes) -> bool:
-        if self._asides is not None:
-            self._asides.belongings()
+        if self._control is not None:
+            self._control.restorable()
         self.output.mark_due()
         return True
 

@@ -18,7 +18,7 @@ class Closed(Exception):  # noqa: N818  # not an error: the client has gone
 
 
 @dataclass(frozen=True, slots=True)
-class Estate:
+class SavedSession:
     """What is left of a session when its leader leads no more."""
 
     settings: dict[str, str]
@@ -49,7 +49,7 @@ class Greeting:
     """The client as another node is told of it, if it has come to this one itself."""
     attachment: Attachment | None = None
     """The way to the leader, where that is another node."""
-    estate: Estate | None = None
+    saved: SavedSession | None = None
     """What the session goes on with that the client had here before, if it had one."""
     ticket: bytes = b""
     """What shows the next leader that the client has proved its password, if it had to."""

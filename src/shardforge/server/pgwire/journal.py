@@ -70,7 +70,7 @@ class Journal:
         self._replays = 0
         self.whole = status == "I" and not skipping
         """Whether the transaction can be replayed."""
-        self.changes_belongings = False
+        self.changes_restorable = False
         """Whether the transaction is known to have changed those of the session."""
         self.diverged = False
         """Whether a replay has brought other answers."""
@@ -184,7 +184,7 @@ class Journal:
             self._message_bytes -= len(self.messages.popleft()[1]) + MESSAGE_BYTES
         self._before.clear()
         self._told.clear()
-        self.changes_belongings = False
+        self.changes_restorable = False
         self._earlier, self._told_bytes, self._replays = unwritten, 0, 0
 
     def _limit(self) -> None:

@@ -33,7 +33,7 @@ from shardforge.server.pgwire.conversation import (
     UNNAMED_PORTAL,
     Conversation,
 )
-from shardforge.server.pgwire.greeting import Closed, Estate
+from shardforge.server.pgwire.greeting import Closed, SavedSession
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.remote_statements import RemoteStatements
 from shardforge.server.pgwire.replay import Granted
@@ -73,8 +73,8 @@ class RemoteConversation(Conversation):
         self._remote: RemoteSession = session
         self._passing = False
         """Whether the leader answers the client's messages now."""
-        estate = greeting.estate
-        self._journal = self.output.journal = Journal({}) if estate is None else estate.journal
+        saved = greeting.saved
+        self._journal = self.output.journal = Journal({}) if saved is None else saved.journal
         self._statements = RemoteStatements(self._upstream, session.prepared, self._journal.statements)
         self._batch: Sequence[frontend.Message] = ()
         """The messages that are being answered at once."""
@@ -88,9 +88,9 @@ class RemoteConversation(Conversation):
         self._portal_here = False
         """Whether the unnamed portal is this node's."""
         self._immediate[QUERY] = self._query_now
-        self._lost_before = estate is not None and estate.lost
+        self._lost_before = saved is not None and saved.lost
         """Whether the client's transaction is lost, and it does not know it."""
-        self._skipping = estate is not None and estate.skipping
+        self._skipping = saved is not None and saved.skipping
         self._upstream.hearer = self
 
     # ---- what the leader says: see `Hearer` ------------------------------------------------------
@@ -190,7 +190,7 @@ class RemoteConversation(Conversation):
         else:
             connection.lose_leader()
 
-    async def leave(self) -> Estate:
+    async def leave(self) -> SavedSession:
         """End the session; what the next one has to know. Raises DatabaseError when there can be none."""
         journal, upstream, session = self._journal, self._upstream, self._remote
         upstream.hearer = None
@@ -206,16 +206,16 @@ class RemoteConversation(Conversation):
             known = not self._passing
             journal.spoil()
         debt = journal.owed(status if self._granted is None else "I")
-        estate = await replay.replayed(session, journal, debt)
-        if estate is None:
-            if journal.changes_belongings:
+        saved = await replay.replayed(session, journal, debt)
+        if saved is None:
+            if journal.changes_restorable:
                 raise ended()  # some of that change would outlast a transaction that has failed
             self.output.journal = None
             for kind, body in reversed(list(journal.messages)[debt.messages :]):
                 self._connection.put_back(kind, body)  # they came during the replay
-            estate = replay.given_up(session, self.output, debt, known=known)
+            saved = replay.given_up(session, self.output, debt, known=known)
         await self.close()
-        return replace(estate, claim=claim)
+        return replace(saved, claim=claim)
 
     @property
     def at_rest(self) -> bool:
@@ -534,7 +534,7 @@ class RemoteConversation(Conversation):
     async def close(self) -> None:
         """The connection ends: so does the leader's session."""
         await super().close()
-        if self._remote.belongings.locks and not self._passing:
+        if self._remote.restorable.locks and not self._passing:
             self._upstream.pass_on(TERMINATE, b"")  # else the leader stores that they are lost before it frees them
         self._upstream.close()
 

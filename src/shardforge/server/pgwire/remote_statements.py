@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from shardforge.server.pgwire.asides import NAMES
+from shardforge.server.pgwire.control import NAMES
 from shardforge.server.pgwire.conversation import CLOSE, PARSE
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.sql.session.plan_cache.prepared import Prepared

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.server.pgwire import backend
-from shardforge.server.pgwire.greeting import Estate
+from shardforge.server.pgwire.greeting import SavedSession
 from shardforge.server.pgwire.journal import Debt, Journal
 from shardforge.server.pgwire.output import Output
 from shardforge.sql.remote.session import RemoteSession
@@ -62,13 +62,13 @@ def claimed(session: RemoteSession, journal: Journal) -> Claim:
     that nobody else has had it meanwhile.
     """
     kept = session.kept
-    if kept.locks != session.belongings.locks:
+    if kept.locks != session.restorable.locks:
         raise ended()
-    journal.changes_belongings |= kept != session.belongings
+    journal.changes_restorable |= kept != session.restorable
     return Claim(kept, session.term, session.leader_process_id)
 
 
-async def replayed(session: RemoteSession, journal: Journal, debt: Debt) -> Estate | None:
+async def replayed(session: RemoteSession, journal: Journal, debt: Debt) -> SavedSession | None:
     """What the next session begins with if the transaction is replayed; None: it cannot be."""
     began_us = session.transaction_us if debt.status != "I" or journal.status != "I" else 0
     number = journal.replay(debt)
@@ -77,10 +77,10 @@ async def replayed(session: RemoteSession, journal: Journal, debt: Debt) -> Esta
     session.instance.telemetry.transactions_replayed_total += not journal.empty
     if number > 1:
         await session.instance.clock.sleep(PAUSE_SECONDS * 2 ** (number - 2))
-    return Estate(session.settings.values(), journal, draws=session.draws.recorded, began_us=began_us)
+    return SavedSession(session.settings.values(), journal, draws=session.draws.recorded, began_us=began_us)
 
 
-def given_up(session: RemoteSession, output: Output, debt: Debt, *, known: bool) -> Estate:
+def given_up(session: RemoteSession, output: Output, debt: Debt, *, known: bool) -> SavedSession:
     """Tell a client that waits that its transaction is lost, or that nobody knows its outcome.
 
     Raises DatabaseError where an error would not keep the rest of the client's transaction from running.
@@ -103,4 +103,4 @@ def given_up(session: RemoteSession, output: Output, debt: Debt, *, known: bool)
     waits = bool(debt.readies or debt.midway)
     status = status if waits else debt.status
     journal = Journal(debt.statements, status, skipping=debt.midway)
-    return Estate(session.settings.values(), journal, status, debt.midway, lost=not waits)
+    return SavedSession(session.settings.values(), journal, status, debt.midway, lost=not waits)

@@ -19,13 +19,13 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.server.pgwire.attachment import session_anew
 from shardforge.server.pgwire.forwarding import Forwarding
 from shardforge.server.pgwire.frontend import parse_body
-from shardforge.server.pgwire.greeting import Estate, Greeting
+from shardforge.server.pgwire.greeting import Greeting, SavedSession
 from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.upstream import Upstream
 from shardforge.server.sessions import Sessions
 from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.remote.transaction import LeaderLostError
-from shardforge.sql.session.restorable import Claim, belongings_of
+from shardforge.sql.session.restorable import Claim, restorable_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
@@ -37,7 +37,7 @@ def may_go_on(session: Session) -> bool:
     """Whether a client can have another session, at another leader, in place of this one."""
     if session.instance.reads_past or session.settings.client_encoding != UTF8:
         return False
-    return belongings_of(session) is not None
+    return restorable_of(session) is not None
 
 
 def has_begun(session: Session) -> bool:
@@ -46,56 +46,60 @@ def has_begun(session: Session) -> bool:
     return started or bool(session.settings.mark() or session.savepoints or session.cursors)
 
 
-async def own_estate(
+async def save_own_session(
     session: Session, empty: Iterable[str], close: Callable[[], Awaitable[None]], *, skipping: bool, lost: bool
-) -> Estate:
+) -> SavedSession:
     """`close` a session that this node holds for a client of its own. `empty`: names of statements without a text."""
     statements = {name.encode(): parse_body(name, "", ()) for name in empty}
     for name, prepared in session.prepared.items():
         if not prepared.by_sql:
             statements[name.encode()] = parse_body(name, prepared.text, prepared.declared_types)
-    belongings = belongings_of(session, committed=True)
-    assert belongings is not None, "`may_go_on`"
-    status, claim = session.status, Claim(belongings, session.instance.catalog.term, session.process_id)
+    restorable = restorable_of(session, committed=True)
+    assert restorable is not None, "`may_go_on`"
+    status, claim = session.status, Claim(restorable, session.instance.catalog.term, session.process_id)
     await close()
     session.settings.end_transaction(committed=False)
     journal = Journal(statements, status, skipping=skipping)
-    return Estate(session.settings.values(), journal, status, skipping, lost=lost, claim=claim)
+    return SavedSession(session.settings.values(), journal, status, skipping, lost=lost, claim=claim)
 
 
-async def successor(sessions: Sessions, forwarding: Forwarding | None, before: Greeting, estate: Estate) -> Greeting:
+async def successor(
+    sessions: Sessions, forwarding: Forwarding | None, before: Greeting, saved: SavedSession
+) -> Greeting:
     """The client's session at the present leader. Raises DatabaseError."""
     claimants, there = sessions.claimants, asyncio.get_running_loop().create_future()
-    if estate.claim.belongings.has_claims:
+    if saved.claim.restorable.has_claims:
         claimants.add(there)
     try:
         for _ in range(LEADERS_MAX - 1):
             with suppress(LeaderLostError):  # this one has just ceased to lead, too
-                return await _logged_in(sessions, forwarding, before, estate)
-        return await _logged_in(sessions, forwarding, before, estate)
+                return await _logged_in(sessions, forwarding, before, saved)
+        return await _logged_in(sessions, forwarding, before, saved)
     finally:
         claimants.discard(there)
         there.set_result(None)
 
 
-async def _logged_in(sessions: Sessions, forwarding: Forwarding | None, before: Greeting, estate: Estate) -> Greeting:
+async def _logged_in(
+    sessions: Sessions, forwarding: Forwarding | None, before: Greeting, saved: SavedSession
+) -> Greeting:
     origin = before.origin
     assert forwarding is not None, "it has come to this node itself"
     assert origin is not None, "so has its start-up packet"
     ended = before.session
-    ticketed = msgspec.structs.replace(origin, ticket=before.ticket, schema=estate.claim.belongings.schema)
+    ticketed = msgspec.structs.replace(origin, ticket=before.ticket, schema=saved.claim.restorable.schema)
     session, attachment = await session_anew(sessions, forwarding, ticketed, ended.process_id, ended.secret)
     with attachment.upstream.closed_on_error():
-        await undone_by(_resume(session, attachment.upstream, estate), session.close)
-    return Greeting(before.user, before.database, before.host, session, origin, attachment, estate, before.ticket)
+        await undone_by(_resume(session, attachment.upstream, saved), session.close)
+    return Greeting(before.user, before.database, before.host, session, origin, attachment, saved, before.ticket)
 
 
-async def _resume(session: RemoteSession, upstream: Upstream, estate: Estate) -> None:
-    if not estate.journal.empty and not upstream.replays:
+async def _resume(session: RemoteSession, upstream: Upstream, saved: SavedSession) -> None:
+    if not saved.journal.empty and not upstream.replays:
         raise ConsensusError("the node that leads now is of an earlier version", "57P01", hint="Connect again.")
-    session.status = estate.status
-    await session.resume(estate.settings, estate.draws, estate.began_us, estate.claim)
-    if session.belongings != estate.claim.belongings:
+    session.status = saved.status
+    await session.resume(saved.settings, saved.draws, saved.began_us, saved.claim)
+    if session.restorable != saved.claim.restorable:
         raise ConsensusError(
             "terminating connection because it has lost advisory locks, temporary tables or prepared statements",
             "57P01",

@@ -19,7 +19,7 @@ from shardforge.scheduler.packing import packed
 from shardforge.scheduler.sliced import gathered
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.pgwire import backend
-from shardforge.server.pgwire.asides import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
+from shardforge.server.pgwire.control import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
 from shardforge.server.steps import GIVE_UP, GRANT, ID_BYTES, STEP, USE
 from shardforge.sql.remote.messages import (
     Encoded,

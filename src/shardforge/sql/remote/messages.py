@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from shardforge.scheduler.sliced import PIECE
-from shardforge.sql.session.restorable import Belongings, Claim
+from shardforge.sql.session.restorable import Claim, Restorable
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 Encoded: TypeAlias = bytes | memoryview
@@ -133,7 +133,7 @@ class Fail(msgspec.Struct, frozen=True, array_like=True, tag=13):
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Have the settings and the belongings of a session whose last leader was lost.
 
-    Answered with the `Belongings` that it has then; with `True` by a leader that knows none.
+    Answered with the `Restorable` that it has then; with `True` by a leader that knows none.
     """
 
     settings: dict[str, str]
@@ -236,7 +236,7 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     open: bool
     """Whether the client's node may run statements now."""
     tied: bool
-    """Whether the session has more than settings. Without `belongings` it ends with this leader then."""
+    """Whether the session has more than settings. Without `restorable` it ends with this leader then."""
     wrote: bool = True
     """Whether the transaction has writes that the client's node does not have."""
     numbers: bool = False
@@ -249,7 +249,7 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     """See `Settings.pending`."""
     draws: Sequence[tuple[int, int | bytes]] = ()
     """What statements that ran at the leader have drawn since the last news."""
-    belongings: Belongings | None = None
+    restorable: Restorable | None = None
     number: int = 0
     """What the session's steps begin with; 0: its process id."""
 
@@ -287,7 +287,7 @@ def unpack_answer(data: bytes) -> tuple[bytes, Encoded]:
 encode = msgspec.msgpack.Encoder().encode
 decode_news = msgspec.msgpack.Decoder(News).decode
 decode_permit = msgspec.msgpack.Decoder(Permit).decode
-decode_resumed = msgspec.msgpack.Decoder(Belongings | bool | None).decode
+decode_resumed = msgspec.msgpack.Decoder(Restorable | bool | None).decode
 decode_numbers = msgspec.msgpack.Decoder(Numbers).decode
 decode_definitions = msgspec.msgpack.Decoder(Definitions).decode
 

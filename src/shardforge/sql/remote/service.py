@@ -47,7 +47,7 @@ from shardforge.sql.remote.messages import (
     Step,
     encode,
 )
-from shardforge.sql.session.restorable import NOTHING, Belongings, belongings_of, restore
+from shardforge.sql.session.restorable import NOTHING, Restorable, restorable_of, restore
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import WaitPolicy
 from shardforge.txn.writes import WriteBuffer
@@ -96,12 +96,12 @@ class TransactionService:
         """What its steps begin with."""
         if session.process_id in session.instance.claims.numbers:  # a step for its last session may still come
             self.number = session.instance.take_process_id()
-        self._belongings: Belongings | None = NOTHING
+        self._restorable: Restorable | None = NOTHING
         self._wrote = False
         """Whether the transaction had writes that the other node lacks, after the last statement that ran here."""
         self._taken: tuple[WriteBuffer | None, int] = (None, 0)
         """The transaction's writes when the other node had all of them, and how often they had changed."""
-        self._told: tuple[int, bool, bool, Belongings | None] = (-1, False, False, NOTHING)
+        self._told: tuple[int, bool, bool, Restorable | None] = (-1, False, False, NOTHING)
         """Of the last `News`: the settings' version, `open`, `wrote` and the belongings."""
         self._began_us = 0
         """When the block began, if the other node knows that."""
@@ -117,13 +117,13 @@ class TransactionService:
         """What has changed of the session since the last time; empty when nothing has. `ran`: a statement did, here."""
         session = self._session
         if ran:
-            self.note_belongings()
+            self.note_restorable()
             self._wrote = self._has_written()
             session.draws.began_us = 0  # a block has it by now
         settings = session.settings
         began_us = session.transaction_us if session.in_block else 0
         known_us, self._began_us = self._began_us, began_us
-        now = settings.version, _is_open(session), self._wrote, self._belongings
+        now = settings.version, _is_open(session), self._wrote, self._restorable
         draws = session.draws.recorded
         if now == self._told and began_us in (0, known_us) and not draws:
             return b""
@@ -145,21 +145,21 @@ class TransactionService:
                 changed,
                 began_us,
                 open=now[1],
-                tied=self._belongings != NOTHING,
+                tied=self._restorable != NOTHING,
                 wrote=self._wrote,
                 numbers=True,
                 position=catalog.position,
-                permits=session.client_node is not None,
+                permits=session.gateway is not None,
                 pending=settings.pending(),
                 draws=draws,
-                belongings=self._belongings,
+                restorable=self._restorable,
                 number=self.number,
             )
         )
 
-    def note_belongings(self) -> None:
+    def note_restorable(self) -> None:
         """Let the next news tell what the session has now."""
-        self._belongings = belongings_of(self._session)
+        self._restorable = restorable_of(self._session)
 
     def _has_written(self) -> bool:
         """Whether the transaction has other writes than the other node has."""
@@ -177,12 +177,12 @@ class TransactionService:
         `ending`: the session is about to end with this node's serving term.
         """
         session = self._session
-        if error.sqlstate not in _OF_LOST_LEADERSHIP or session.client_node is None:
+        if error.sqlstate not in _OF_LOST_LEADERSHIP or session.gateway is None:
             return False
-        belongings = belongings_of(session)
-        if belongings is None:
+        restorable = restorable_of(session)
+        if restorable is None:
             return False
-        return ending or not (belongings.has_claims or session.coordinator.serves())  # its serving term may go on
+        return ending or not (restorable.has_claims or session.coordinator.serves())  # its serving term may go on
 
     # ---- what it asks ----------------------------------------------------------------------------
 
@@ -268,8 +268,8 @@ class TransactionService:
             self._session.settings.resume(request.settings)
             self._session.draws.replay(request.draws, request.began_us)
             await run_preemptible(restore, self._session, request.claim)
-            self.note_belongings()
-            return encode(self._belongings)
+            self.note_restorable()
+            return encode(self._restorable)
         if isinstance(request, Draw):
             if not self._is_current(step.position):
                 return STALE

@@ -34,7 +34,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome, selected
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.restorable import NOTHING, Belongings, Claim
+from shardforge.sql.session.restorable import NOTHING, Claim, Restorable
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.transaction import read_only
@@ -90,7 +90,7 @@ class RemoteSession(Session):
         """Whether the leader lets statements run here."""
         self.tied = False
         """Whether the session cannot go on at another leader."""
-        self.belongings = NOTHING
+        self.restorable = NOTHING
         """What the session has at the leader."""
         self.kept = NOTHING
         """What it had there before the transaction that would be replayed."""
@@ -122,8 +122,8 @@ class RemoteSession(Session):
         if news.began_us:
             self.transaction_us = news.began_us
         self.open = news.open
-        self.tied = news.tied and news.belongings is None
-        self.belongings = news.belongings or NOTHING
+        self.tied = news.tied and news.restorable is None
+        self.restorable = news.restorable or NOTHING
         self._wrote = news.wrote
         self._pending = news.pending
         recorded = self.draws.recorded
@@ -132,7 +132,7 @@ class RemoteSession(Session):
     def forget_replay(self) -> None:
         """The transaction has ended, and will not be replayed."""
         self.draws.recorded.clear()
-        self.kept = self.belongings
+        self.kept = self.restorable
 
     def end_settings(self, *, committed: bool) -> None:
         """Keep or undo what the transaction has set, where no leader has told of its end."""
@@ -170,7 +170,7 @@ class RemoteSession(Session):
         self.draws.recorded += draws
         self.transaction_us = began_us or self.transaction_us
         restored = decode_resumed(await leader.ask(Step(Resume(settings, draws, began_us, claim))))
-        self.kept = self.belongings = restored if isinstance(restored, Belongings) else NOTHING
+        self.kept = self.restorable = restored if isinstance(restored, Restorable) else NOTHING
         if self.status == "E":
             leader.tell(Step(Fail(), flags=IN_BLOCK))
 

@@ -195,7 +195,7 @@ class SessionLocks:
     async def leave(self) -> None:
         """The session ends, after its transaction. Its locks stay where its client may claim them."""
         session, instance = self._session, self._session.instance
-        if not self._held or (session.client_node is None and not instance.claims.ended):
+        if not self._held or (session.gateway is None and not instance.claims.ended):
             await self._close()
         elif not instance.claims.ended:
             instance.spawn(self._forfeit())

@@ -25,7 +25,7 @@ TEXT_MAX: Final = 1 << 18
 """Characters of all statements."""
 
 
-class Belongings(msgspec.Struct, frozen=True, array_like=True):
+class Restorable(msgspec.Struct, frozen=True, array_like=True):
     """One session's."""
 
     statements: tuple[tuple[str, tuple[int, ...]], ...] = ()
@@ -41,18 +41,18 @@ class Belongings(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.locks or self.schema)
 
 
-NOTHING: Final = Belongings()
+NOTHING: Final = Restorable()
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
     """Belongings, and where the session had them last."""
 
-    belongings: Belongings = NOTHING
+    restorable: Restorable = NOTHING
     term: int = 0
     process_id: int = 0
 
 
-def belongings_of(session: Session, *, committed: bool = False) -> Belongings | None:
+def restorable_of(session: Session, *, committed: bool = False) -> Restorable | None:
     """None: the session has what it cannot take along. `committed`: without what its transaction has defined."""
     # A listener could miss notifications that the lost leader had not sent yet. Its end tells it so.
     if session.channels.wanted or any(cursor.hold for cursor in session.cursors.values()):
@@ -62,14 +62,14 @@ def belongings_of(session: Session, *, committed: bool = False) -> Belongings | 
     if max(len(statements), len(locks)) > COUNT_MAX or sum([len(text) for text, _ in statements]) > TEXT_MAX:
         return None
     schema = temporary.oid_of(session, committed=committed)
-    return Belongings(statements, locks, schema) if statements or locks or schema else NOTHING
+    return Restorable(statements, locks, schema) if statements or locks or schema else NOTHING
 
 
 def restore(session: Session, claim: Claim) -> None:
     """Give a new session what can be given of a claim. The client's node sees what is missing, and ends it then."""
-    if claim.belongings.locks and session.instance.claims.admits(claim.term, claim.process_id):
-        session.advisory.restore(claim.belongings.locks)
+    if claim.restorable.locks and session.instance.claims.admits(claim.term, claim.process_id):
+        session.advisory.restore(claim.restorable.locks)
     with suppress(QueryError):  # a table that a statement names may be gone
-        for text, types in claim.belongings.statements:
+        for text, types in claim.restorable.statements:
             prepared_sql.define(session, parse(text)[0], types)
             yield_point()

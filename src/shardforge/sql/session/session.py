@@ -134,8 +134,8 @@ class Session(SessionState):
                     await self._ended(committed=False)
                     return True
                 if transaction is not None:
-                    if self.client_node is not None and transaction.has_written:
-                        await self.client_node.permit(transaction)
+                    if self.gateway is not None and transaction.has_written:
+                        await self.gateway.permit(transaction)
                     await commit.decide(self.instance, transaction)
                     if self.overlay is not None:
                         self.instance.publish(self.overlay)
@@ -169,7 +169,7 @@ class Session(SessionState):
         self.overlay = None
         self.savepoints.clear()
         self._unlock()
-        if self.client_node is not None:
+        if self.gateway is not None:
             self.draws.end_replay()
         if self.channels.changed:
             self.channels.transaction_ended(committed=committed)

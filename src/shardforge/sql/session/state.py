@@ -76,7 +76,7 @@ class SessionState(Process):
         self.notices: list[tuple[str, DatabaseError]] = []
         self.numbered_us = 0
         """When the last transaction began that was asked for its number."""
-        self.client_node: SessionGateway | None = None
+        self.gateway: SessionGateway | None = None
         self.draws = Draws()
         self._modes = settings.modes
         """The settings that the transaction began with."""

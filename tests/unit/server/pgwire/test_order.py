@@ -127,7 +127,7 @@ async def test_a_long_pipeline_gives_others_their_turns(
 async def test_a_cancellation_between_the_statements_of_a_pipeline_ends_it(
     node: Node, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(conversation, "TURN_NS", 1)
+    monkeypatch.setattr(conversation, "SLICE_NS", 1)
     async with await Wire.connect(node) as client:
         await client.ask(query("CREATE TABLE t (id int PRIMARY KEY)"))
         await client.ask(parse("INSERT INTO t VALUES ($1)", "add") + SYNC)

@@ -84,7 +84,7 @@ def tree_of(lines: Sequence[str]) -> Properties:
             path[-1][1].setdefault("Plans", []).append(told)
         else:
             whole["Plan"] = told
-        for key, group, kind in _FIGURES:
+        for key, group, kind in _MEASURES:
             if node[group] is not None:
                 told[key] = kind(node[group])
         path.append((depth, told))
@@ -92,7 +92,7 @@ def tree_of(lines: Sequence[str]) -> Properties:
     return {**whole, "Plan": _without_filters(whole["Plan"])}
 
 
-_FIGURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
+_MEASURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
     ("Plan Rows", "rows", int),
     ("Actual Total Time", "time", float),
     ("Actual Rows", "actual", int),

@@ -91,7 +91,7 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
     if name is None:
         deallocate_all(session)
         return Outcome("DEALLOCATE ALL")
-    if session.client_node is None or not session.client_node.forget(name):
+    if session.gateway is None or not session.gateway.forget(name):
         find(session, name)
     session.prepared.pop(name, None)
     return Outcome("DEALLOCATE")
@@ -100,8 +100,8 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
 def deallocate_all(session: SessionState) -> None:
     """Forget all prepared statements."""
     release_all(session.prepared)
-    if session.client_node is not None:
-        session.client_node.forget(None)
+    if session.gateway is not None:
+        session.gateway.forget(None)
 
 
 # ---------------------------------------------------------------- cursors

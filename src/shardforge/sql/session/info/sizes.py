@@ -117,7 +117,7 @@ class Sizes:
                     parts.append((engine, low, high, owns))
         known = sum(sizes[number] for number in here)
         scale = sum(sizes.values()) / known if known else 1.0
-        return Amount(*(round(figure * scale) for figure in amount_of(parts)))
+        return Amount(*(round(count * scale) for count in amount_of(parts)))
 
     def _followed(self, shard: ShardId) -> Engine | None:
         """The engine of this node's replica of a shard that another node leads."""

@@ -27,7 +27,7 @@ from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.literal_nodes import LiteralNodes
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.statements import is_planned, planned
-from shardforge.sql.session.plan_cache.templates import Conversion, Form, LiftedPlan
+from shardforge.sql.session.plan_cache.templates import Conversion, Form, TemplatePlan
 from shardforge.sql.session.plan_cache.tree_equality import compare, folded
 from shardforge.sql.types import oids
 
@@ -78,7 +78,7 @@ def prepare(
     known = plans.form((template, where))
     if known is not None and known.kept is None:
         return None
-    attempt = Lifting(statement, template, values, catalog, settings, search_path)
+    attempt = Parameterization(statement, template, values, catalog, settings, search_path)
     prepared, form = attempt.prepare()
     if form is not None:
         if known is not None and known.kept == form.kept:
@@ -89,7 +89,7 @@ def prepare(
 
 
 @dataclass(frozen=True, slots=True)
-class Lifting:
+class Parameterization:
     """One attempt at lifting the literals of a statement."""
 
     statement: Statement
@@ -133,7 +133,7 @@ class Lifting:
             kept_literals=kept,
         )
 
-    def _general(self, exact: tree.BoundStatement, form: Form) -> LiftedPlan | None:
+    def _general(self, exact: tree.BoundStatement, form: Form) -> TemplatePlan | None:
         """The plan for all values; says in `form` which literals it does not cover."""
         nodes = LiteralNodes(literals(self.statement.text), self.values)
         kept: set[int] = set()
@@ -191,7 +191,7 @@ class Lifting:
         environment: BindEnvironment,
         conversions: tuple[Conversion, ...],
         derived: tuple[tree.Expression, ...],
-    ) -> LiftedPlan | None:
+    ) -> TemplatePlan | None:
         if walk.is_volatile(bound) and walk.has(bound, *_MATCHING):
             return None
         without_tree: Node = {next(iter(self.statement.node)): {}}
@@ -203,7 +203,7 @@ class Lifting:
             return None
         if prepared.executable is None or prepared.executable.plan.failure is not None:
             return None
-        return LiftedPlan(prepared, conversions, functions)
+        return TemplatePlan(prepared, conversions, functions)
 
 
 _MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)

@@ -36,7 +36,7 @@ class Conversion:
 
 
 @dataclass(frozen=True, slots=True)
-class LiftedPlan:
+class TemplatePlan:
     """A statement of a template, planned with parameters."""
 
     prepared: Prepared
@@ -84,7 +84,7 @@ class Form:
     """What is known of a template: the literals that stay in the text (None: all), and plans by their values."""
 
     kept: tuple[int, ...] | None = None
-    plans: dict[tuple[Value, ...], LiftedPlan] = field(default_factory=dict)
+    plans: dict[tuple[Value, ...], TemplatePlan] = field(default_factory=dict)
 
     def key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
         """Which plan values need."""

@@ -33,7 +33,7 @@ NAMES: Final = ord("n")
 """To the leader: the statements that the client has prepared, each name followed by a zero."""
 
 
-class Asides:
+class ControlMessages:
     """Of one session that this node holds for another."""
 
     def __init__(self, session: Session, service: TransactionService, output: Output, *, replays: bool) -> None:
@@ -47,7 +47,7 @@ class Asides:
         self.ends_batch = False
         """Whether nothing but ReadyForQuery follows a commit that comes now."""
         if replays:
-            session.client_node = self
+            session.gateway = self
             session.draws.recording = True
             service.on_permit = self._granted
 
@@ -60,9 +60,9 @@ class Asides:
         if news:
             self._say(NEWS, news)
 
-    def belongings(self) -> None:
+    def restorable(self) -> None:
         """Tell what the session has now: its client hears of it amid a batch."""
-        self._service.note_belongings()
+        self._service.note_restorable()
         self.news()
 
     def ignored(self) -> None:
