@@ -29,7 +29,7 @@ def has_children(table: Table) -> bool:
 
 
 def is_private(catalog: CatalogSnapshot, table: Table, session_path: Sequence[str]) -> bool:
-    """Whether it is a temporary table of another session. Its rows are no part of its parent's for this one."""
+    """Whether a table is a temporary one of another session, whose rows this session does not see in its parent."""
     schema = catalog.schema_by_id(table.schema_id)
     return schema is not None and schema.temporary_session != 0 and schema.name not in session_path
 
@@ -105,5 +105,5 @@ def whole_table(catalog: CatalogSnapshot, table: Table) -> Table:
 
 
 def is_whole(table: Table) -> bool:
-    """Whether it is a `whole_table`."""
+    """Whether a table came from `whole_table`."""
     return table.columns[-1].id == OWNER_COLUMN if table.columns else False

@@ -1,6 +1,6 @@
 """Records the binder's result for each node of a parse tree, for printers that spell out its meaning.
 
-Nodes and expressions are found by identity, so whoever asks keeps the parse tree alive and shares it with nobody.
+Nodes and expressions are found by identity, so the caller must keep the parse tree alive and must not share it.
 """
 
 from __future__ import annotations

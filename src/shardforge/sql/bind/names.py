@@ -30,7 +30,7 @@ _VALUE_NAMES = {
 
 def column_name(node: Node) -> str:
     """The name of an output column without an alias."""
-    name, _ = _figure(node)
+    name, _ = _choose(node)
     return name or UNNAMED
 
 
@@ -42,7 +42,7 @@ def _last_name(items: list[Node]) -> str | None:
     return None
 
 
-def _figure(node: Node) -> tuple[str | None, int]:
+def _choose(node: Node) -> tuple[str | None, int]:
     """(name, how sure: 2 a proper name, 1 a type's name, 0 none)"""
     for kind, inner in node.items():
         if kind == "ColumnRef":
@@ -50,20 +50,20 @@ def _figure(node: Node) -> tuple[str | None, int]:
             return (found, 2) if found is not None else (None, 0)
         if kind == "A_Indirection":
             found = _last_name(inner["indirection"])
-            return (found, 2) if found is not None else _figure(inner["arg"])
+            return (found, 2) if found is not None else _choose(inner["arg"])
         if kind == "FuncCall":
             return _last_name(inner["funcname"]), 2
         if kind == "A_Expr":
             return ("nullif", 2) if inner.get("kind") == "AEXPR_NULLIF" else (None, 0)
         if kind == "TypeCast":
-            found, strength = _figure(inner["arg"])
+            found, strength = _choose(inner["arg"])
             return (found, strength) if strength > 1 else (_last_name(inner["typeName"]["names"]), 1)
         if kind == "CollateClause":
-            return _figure(inner["arg"])
+            return _choose(inner["arg"])
         if kind == "SubLink":
-            return _figure_subquery(inner)
+            return _choose_subquery(inner)
         if kind == "CaseExpr":
-            found, strength = _figure(inner["defresult"]) if "defresult" in inner else (None, 0)
+            found, strength = _choose(inner["defresult"]) if "defresult" in inner else (None, 0)
             return (found, strength) if strength > 1 else ("case", 1)
         if kind == "MinMaxExpr":
             return ("least" if inner.get("op") == "IS_LEAST" else "greatest"), 2
@@ -83,7 +83,7 @@ def _figure(node: Node) -> tuple[str | None, int]:
     return None, 0
 
 
-def _figure_subquery(node: Node) -> tuple[str | None, int]:
+def _choose_subquery(node: Node) -> tuple[str | None, int]:
     kind = node.get("subLinkType")
     if kind == "EXISTS_SUBLINK":
         return "exists", 2

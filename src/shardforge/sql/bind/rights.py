@@ -80,7 +80,7 @@ class Needs:
 
     @contextmanager
     def none(self) -> Iterator[None]:
-        """Nothing is noted meanwhile."""
+        """Note no needs inside the block."""
         self._off += 1
         try:
             yield

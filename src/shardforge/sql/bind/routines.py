@@ -110,6 +110,6 @@ def resolve(
     fitting = [
         one
         for one in by_types.values()
-        if can_coerce_all([own if own in kin else kin[0] for own, kin in zip(one.types, taken, strict=True)], one.types)
+        if can_coerce_all([own if own in fit else fit[0] for own, fit in zip(one.types, taken, strict=True)], one.types)
     ]
     return MISSING if not fitting else fitting[0] if len(fitting) == 1 and not fitting[0].has_twin else AMBIGUOUS

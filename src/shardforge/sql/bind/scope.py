@@ -64,7 +64,7 @@ class Shared:
         self.by_language = bool(self.input_collation)
         """Whether a text is met whose order is that of a language."""
         self.silent = 0
-        """Above 0 while stored text is bound: its locations mean nothing to the client."""
+        """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
 
     def describe(self, value: Expression, domain: int) -> None:
         """Note the domain that tells a parameter's type, if `value` is one whose type nothing has told before."""

@@ -140,7 +140,7 @@ class Policy(msgspec.Struct, frozen=True):
     command: str = "*"
     """pg_policy.polcmd: 'r' SELECT, 'a' INSERT, 'w' UPDATE, 'd' DELETE, '*' all of them."""
     permissive: bool = True
-    """Whether it adds rows to those of others; else it takes some away."""
+    """Whether the policy adds rows to those of other policies. A restrictive one takes rows away."""
     roles: tuple[int, ...] = ()
     """The roles that the policy applies to; empty for everybody."""
     using: View | None = None
@@ -203,7 +203,7 @@ class Table(msgspec.Struct, frozen=True):
     row_security: bool = False
     """Whether its policies hold."""
     forces_row_security: bool = False
-    """Whether they hold for its owner, too."""
+    """Whether the policies hold for the table's owner, too."""
     policies: tuple[Policy, ...] = ()
     inheritance: Inheritance | None = None
     rules: tuple[Rule, ...] = ()
@@ -212,7 +212,7 @@ class Table(msgspec.Struct, frozen=True):
 
     @property
     def is_view(self) -> bool:
-        """Whether it stands for a view (`View.as_table`)."""
+        """Whether this table stands in for a view (`View.as_table`)."""
         return not self.indexes
 
     def stored(self) -> tuple[object, ...]:
@@ -517,4 +517,4 @@ class Role(msgspec.Struct, frozen=True):
     admin_of: tuple[int, ...] = ()
     """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
-    """Made or changed since privileges are checked. Before, whoever could log in could do everything."""
+    """Whether the role was made or changed since privileges are checked. Before, every login could do everything."""

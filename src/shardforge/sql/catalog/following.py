@@ -1,7 +1,7 @@
 """The catalog of a node that serves follower reads, as of the closed timestamp that it reads at.
 
 The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and draws
-its timestamp in the same turn reads with the schema of that timestamp. Snapshots are immutable: a transaction that
+its timestamp without yielding reads with the schema of that timestamp. Snapshots are immutable: a transaction that
 stays at an older timestamp keeps the one of that time.
 """
 
@@ -62,7 +62,7 @@ class FollowerCatalog(CatalogStore):
         self._store = store
         self._as_of = Timestamp(0)
         self._seen: list[int] = []
-        """Up to which entries of its shards nothing is newer than `_as_of`; empty: something may be."""
+        """The entries of its shards up to which nothing is newer than `_as_of`; empty when something may be."""
         self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
         """Decoded descriptors by key, so that a change of one table does not decode all others again."""
         self.follow(store.timestamp)

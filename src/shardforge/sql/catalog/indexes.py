@@ -90,7 +90,7 @@ class Index(msgspec.Struct, frozen=True):
 
     @property
     def is_primary_key(self) -> bool:
-        """Whether it is the table's PRIMARY KEY."""
+        """Whether the index is the table's PRIMARY KEY."""
         return self.declared_primary or (self.primary and bool(self.name))
 
     @property

@@ -1,7 +1,7 @@
 """Tables that inherit from others (INHERITS): their parents and children, and what they have from whom.
 
-Each table of a family has rows, indexes and constraints of its own. A statement on a parent that does not say ONLY is
-about its descendants' rows, too.
+Each table of an inheritance tree has rows, indexes and constraints of its own. A statement on a parent that does not
+say ONLY affects its descendants' rows, too.
 """
 
 from __future__ import annotations

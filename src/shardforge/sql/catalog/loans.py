@@ -1,7 +1,7 @@
 """Tables that sessions of other nodes may use without asking for a lock, until somebody wants a strong one.
 
 An INSERT into a table without a primary key locks no row, so its node would call the leading node for the table's lock
-alone. It asks once, and the table is *lent* to the session. Who wants to keep writers out, or to change the
+alone. It asks once, and the table is *lent* to the session. A transaction that keeps writers out, or changes the
 definition, first recalls the loans. Each node then locks what its transactions need, and asks from then on.
 
 No safety rests on this: a transaction's writes bring its table locks, and are refused if a definition has changed.

@@ -76,7 +76,7 @@ class ExtendedStatistics(msgspec.Struct, frozen=True):
     table: int
     columns: tuple[int, ...] = ()
     expressions: tuple[str, ...] = ()
-    """Over the table's columns."""
+    """The expressions, over the table's columns."""
     kinds: str = ""
     """The letters of pg_statistic_ext.stxkind."""
     target: int = -1

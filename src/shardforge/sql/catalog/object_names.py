@@ -128,7 +128,7 @@ def object_named(catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str
 
 
 def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], search_path: Sequence[str]) -> str:
-    """What a column keeps of a collation. Stored text, for which there may be no catalog, has that. Raises: 42704."""
+    """The reference that a column stores for a collation. Stored text needs no catalog for it. Raises: 42704."""
     if names[:-1] == ["pg_catalog"] and own_oid(names[-1]):
         return names[-1]
     if catalog is None or (exists(names[-1]) and names[:-1] == ["pg_catalog"]):

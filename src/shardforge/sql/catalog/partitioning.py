@@ -22,7 +22,7 @@ LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
 """The encoding of NULL in a key column (`keys.key_encoder`)."""
 ABOVE_ALL: Final = b"\xff"
-"""Behind the values before a MAXVALUE. MINVALUE adds nothing: no key is the beginning of another."""
+"""The byte that stands for MAXVALUE. MINVALUE adds nothing: no key is the beginning of another."""
 
 
 class PartitionColumn(msgspec.Struct, frozen=True):

@@ -24,7 +24,7 @@ class IndexProgress:
     table: int
     index: int
     rows_total: int = 0
-    """About how many the table has; 0: not known."""
+    """The table's estimated number of rows; 0 when unknown."""
     rows: int = 0
 
 

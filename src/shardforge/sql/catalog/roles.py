@@ -65,7 +65,7 @@ def may_become(catalog: CatalogSnapshot, role: Role, other: Role) -> bool:
 
 
 def as_it_was(role: Role) -> Role:
-    """A stored role with its rights: before they were checked, whoever could log in could do everything."""
+    """A stored role with its rights: before they were checked, every login could do everything."""
     return role if role.checked or role.superuser or not role.login else replace(role, superuser=True)
 
 

@@ -317,7 +317,7 @@ class CatalogSnapshot:
         """The relation that a name means; 3F000 when the named schema does not exist."""
         if schema is not None:
             return self.relation_in(self.schema_for_lookup(schema, search_path), name)
-        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # else it is searched in its turn
+        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # else it is searched at its place in the path
             temporary = self._schema_names.get(search_path[0])
             if temporary is not None:
                 found = self._by_name.get((temporary.id, name))

@@ -107,7 +107,7 @@ SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
 
 
 async def _at_once() -> None:
-    """No pause."""
+    """Return without pausing."""
 
 
 class CatalogStore:

@@ -102,7 +102,7 @@ class UserTypes:
         return made
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:
-        """Whether values may have the label: whoever can read them must know it, so it must be committed first.
+        """Whether values may have the label: every reader must know it, so it must be committed first.
 
         In a type that is new itself every label is: its columns are new too.
         """

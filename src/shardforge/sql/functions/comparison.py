@@ -164,14 +164,14 @@ def nan_ne(a: Any, b: Any) -> bool:
 
 
 def nan_lt(a: Any, b: Any) -> bool:
-    """Less, with NaN largest."""
+    """The operator <, with NaN as the largest value."""
     if a == a and b == b:
         return bool(a < b)
     return bool(a == a and b != b)
 
 
 def nan_le(a: Any, b: Any) -> bool:
-    """Less or equal, with NaN largest."""
+    """The operator <=, with NaN as the largest value."""
     if a == a and b == b:
         return bool(a <= b)
     return bool(b != b)

@@ -60,7 +60,7 @@ def _stored_size(context: EvalContext, oid: int, value: Any) -> int:
 
 
 def _numeric_size(value: Decimal) -> int:
-    """Two bytes and two for each digit of base 10000, without zeros at the ends."""
+    """A numeric's size: two bytes, and two for each digit of base 10000, without zeros at the ends."""
     if not value.is_finite() or not value:
         return 2
     digits, exponent = value.as_tuple().digits, int(value.as_tuple().exponent)

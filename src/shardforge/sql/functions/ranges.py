@@ -160,7 +160,7 @@ for _kind in ("range", "multirange"):
 
 
 def overlaps(bounds: Bounds, a: Parts, b: Parts) -> bool:
-    """Whether they have a value in common."""
+    """Whether `a` and `b` have a value in common."""
     if len(a) < len(b):
         a, b = b, a
     for part in each(b):

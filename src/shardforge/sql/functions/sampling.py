@@ -42,7 +42,7 @@ def _drawing(arg_types: tuple[int, ...], result_type: int) -> Callable[..., obje
 
 
 def _is_drawn(context: EvalContext, percent: float | None) -> bool:
-    """Another sample each time."""
+    """Whether a row is in the sample, which differs each time."""
     return context.random.random() < _share(percent)
 
 

@@ -60,7 +60,7 @@ class Literal:
 def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
     """A template and the literals' values: integers, the text of other numbers, strings unquoted.
 
-    None when there is nothing to lift, or the text is not plain.
+    None when there is no literal to extract, or the text is not plain.
     """
     if len(text) > TEXT_SIZE_MAX:
         return None

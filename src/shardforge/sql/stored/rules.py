@@ -2,7 +2,7 @@
 
 The rows that the statement is about become a subquery, whose columns are called `old.x` and `new.x`. The action is
 joined with it. So an action runs once for all rows, and sees what PostgreSQL's rewriter lets it see: values of `new`
-are computed anew each time.
+are computed again each time.
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteRuleAction, rewriteTargetListIU).
 """
 
@@ -140,7 +140,7 @@ class StatementRows:
         self._alias = self.node["relation"].get("alias", {}).get("aliasname", self.node["relation"]["relname"])
         self.assigned = self._assignments() if self.kind == "UpdateStmt" else {}
         self.single = self.kind == "InsertStmt" and self._is_single()
-        """Whether it is one row that is written out."""
+        """Whether the statement inserts a single row of VALUES."""
 
     def range_var(self) -> Node:
         """The statement's relation, over which `value` can be used."""

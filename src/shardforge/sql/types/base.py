@@ -1,8 +1,8 @@
 """`SqlType` and `Codec`: the interface between the registry and the type modules.
 
-A family is one module of this package (`integers`, `floats`, `datetime`, `json`, ...) with a tuple `CODECS`, one
+A type module is a module of this package (`integers`, `floats`, `json.codecs`, ...) with a tuple `CODECS`, one
 `Codec` per type. The registry collects them; nothing else knows how a value looks as text, in PostgreSQL's binary
-form, or under a type modifier. The registry imports families when they are first used, so they may import it.
+form, or under a type modifier. The registry imports type modules on first use, so they may import it.
 """
 
 from __future__ import annotations

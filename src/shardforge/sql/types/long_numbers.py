@@ -1,6 +1,6 @@
 """Numbers that are written with megabytes of digits or blanks, as short texts that every type reads alike. PURE.
 
-Python reads a number in one call, in which nobody else has a turn.
+Python reads a number in one call, which never yields.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql.types.boolean import WHITESPACE
 
 DIGITS_MAX: Final = 200_000
-"""More than a numeric has, and than decide how a float is rounded."""
+"""This is more digits than a numeric has, and more than decide how a float is rounded."""
 _EXPONENT_DIGITS: Final = 10
 """An exponent with more digits than this outweighs the digits of any text."""
 

@@ -1,7 +1,7 @@
 """Every SQL type by oid and name, and the way its values are read, written, ordered and cut to length.
 
-How a family of types joins: its module of this package holds `CODECS: tuple[Codec, ...]` (see `base.Codec`), and
-its name and oids stand in `_FAMILIES` below. A family module is imported when one of its types is first used. Array
+To add types, write a module of this package that holds `CODECS: tuple[Codec, ...]` (see `base.Codec`), and
+list its name and oids in `_MODULES` below. The module is imported when one of its types is first used. Array
 and range types need no entry: `array.array_codec` and `ranges.range_codec` make their codecs from those below them.
 
 Enums, ranges and composite types that users have made are what their oids say (`storedtypes`): here they have names
@@ -34,7 +34,7 @@ from shardforge.storedtypes import (
     subtype_of,
 )
 
-_FAMILIES: dict[str, tuple[int, ...]] = {
+_MODULES: dict[str, tuple[int, ...]] = {
     "boolean": (oids.BOOL,),
     "integers": (
         oids.INT2,
@@ -93,7 +93,7 @@ _FAMILIES: dict[str, tuple[int, ...]] = {
     "contrib.vector": (oids.VECTOR,),
 }
 
-_HOME = {oid: module for module, members in _FAMILIES.items() for oid in members}
+_HOME = {oid: module for module, members in _MODULES.items() for oid in members}
 
 _TYPES: dict[int, SqlType] = {
     row.oid: SqlType(
@@ -286,8 +286,8 @@ def codec(oid: int) -> Codec:
     home = _HOME.get(sql_type.oid)
     if home is None:
         raise unsupported(f"type {sql_type.display}")
-    family: tuple[Codec, ...] = import_module(f"shardforge.sql.types.{home}").CODECS
-    return next(member for member in family if member.oid == sql_type.oid)
+    declared: tuple[Codec, ...] = import_module(f"shardforge.sql.types.{home}").CODECS
+    return next(member for member in declared if member.oid == sql_type.oid)
 
 
 def supported(oid: int) -> bool:

@@ -1,4 +1,4 @@
-"""The seam of catalog tables: their columns are data, their rows are functions.
+"""The registry of catalog tables: their columns come from a data file, and their rows from functions.
 
 `data/relations.tsv` holds PostgreSQL 15's own catalog relations with oid, kind and columns. A module of this package
 gives one its rows with `@rows_of("pg_class")`: a function of the context that yields one dictionary per row; a

@@ -1,6 +1,6 @@
 """The name, schema, length, precision and collation of a type, as the views of information_schema show them.
 
-Source: PostgreSQL 15, src/backend/catalog/information_schema.sql (_pg_char_max_length and its kin).
+Source: PostgreSQL 15, src/backend/catalog/information_schema.sql (_pg_char_max_length and similar functions).
 """
 
 from __future__ import annotations

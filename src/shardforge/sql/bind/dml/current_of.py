@@ -1,7 +1,7 @@
 """WHERE CURRENT OF: the row that a cursor stands on, found by its primary key.
 
 A cursor whose rows may be changed so has more columns than its query: the keys of the rows of its tables. `with_keys`
-asks for them, `Places` keeps them from whoever reads the cursor, and remembers those of the last row.
+asks for them, `Places` keeps them from the cursor's reader, and remembers those of the last row.
 Source: PostgreSQL 15, src/backend/executor/execCurrent.c.
 """
 

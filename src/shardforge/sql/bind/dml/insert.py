@@ -242,7 +242,7 @@ def _check_width(
 def _from_literals(
     scope: Scope, literals: LiteralRows, node: Node, targets: list[Column], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]] | None:
-    """Many rows of nothing but literals; None where they have to be looked at one by one."""
+    """Bind many rows of plain literals at once; None where they have to be bound one by one."""
     width = len(literals.columns)
     if width > len(targets) or (width < len(targets) and "cols" in node):
         return None

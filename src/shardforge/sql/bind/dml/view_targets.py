@@ -37,8 +37,7 @@ NOT_STORED: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class ChangeTarget:
-    """The target of a change: a stored table or a view with triggers, and the views through which it is
-    named, the innermost first."""
+    """The target of a change: a table or a view with triggers, and the views that lead to it, innermost first."""
 
     table: Table
     named: Table
@@ -65,7 +64,7 @@ class ChangeTarget:
                     inside.enter_context(needs.in_view(relation))
 
     def note_reads(self, scope: Scope) -> None:
-        """Where the statement reads the outermost view, each view reads all that it shows, with its owner's rights."""
+        """If the statement reads the outermost view, note that each view reads all it shows, as its owner."""
         needs = scope.shared.env.needs
         if not self.views or not needs.reads(self.views[-1].id):
             return

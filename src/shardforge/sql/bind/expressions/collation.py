@@ -50,7 +50,7 @@ class _Collation(NamedTuple):
 
     strength: int = 0
     names: frozenset[str] = frozenset()
-    """More than one: they are in conflict."""
+    """The names of the collations. More than one means a conflict."""
 
 
 _DEFAULT: Final = _Collation()

@@ -456,7 +456,7 @@ def _bind_indirection(scope: Scope, node: Node) -> Expression:
 
 
 def _note_field(scope: Scope, step: Node, base: Expression, name: str) -> None:
-    """Tell whoever asks what names mean which column of a relation's row type a step selects."""
+    """Record in `NameUses`, if it is wanted, which column of a relation's row type a step selects."""
     uses = scope.shared.env.names
     row = None if uses is None or base.type == oids.RECORD else scope.shared.catalog.row_type(base.type)
     if uses is not None and row is not None:

@@ -62,8 +62,10 @@ def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
 
 
 def storable(shared: Shared, value: Expression, domain: int) -> Expression:
-    """Coerce a value for storing, as `in_domains` does. A composite value is checked too: it may be older than
-    an ALTER TYPE."""
+    """Check a value for storing, as `in_domains` does.
+
+    A composite value must also have its type's current fields, since it may be older than an ALTER TYPE.
+    """
     if value.type in RECORD_OIDS:
         value = _field_checks(shared, value)
     return _domain_cast(shared, value, domain) if domain else value

@@ -266,7 +266,7 @@ class Regrouping:
 
 
 def _is_constant(expression: Expression) -> bool:
-    """Whether it has one value, whatever the row and the time."""
+    """Whether an expression has one value, whatever the row and the time."""
     return not any(
         isinstance(part, (ColumnRef, Subquery)) or (isinstance(part, Call) and (part.volatile != "i" or part.retset))
         for part in nodes(expression)

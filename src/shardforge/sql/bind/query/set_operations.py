@@ -117,7 +117,7 @@ def combine(scope: Scope, node: Node) -> Query:
 
 
 def join_branches(scope: Scope, op: str, keep_all: bool, left: Branch, right: Branch) -> Query:
-    """Two branches brought to common types."""
+    """Coerce two branches to common types, and combine them."""
     word = op.upper()
     a, b = left.expressions(), right.expressions()
     if len(a) != len(b):

@@ -28,7 +28,7 @@ class Scan:
     within: tuple[Within, ...] = ()
     """The bound at each level, for a partition that is read as a part of its table."""
     part: bool = False
-    """Whether it is read as a partition or descendant of the table that is named."""
+    """Whether the table is read as a partition or descendant of the one that is named."""
 
 
 @dataclass(frozen=True, slots=True)

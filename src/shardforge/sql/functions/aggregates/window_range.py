@@ -1,7 +1,7 @@
 """The bounds of a window frame RANGE BETWEEN ... PRECEDING AND ... FOLLOWING, for each type of sort key.
 
 A row is in the frame when its key is on the right side of a bound: the current row's value plus or minus the offset, as
-a key of the same kind. Source: PostgreSQL 15, the in_range support functions (in_range_date_interval and its kin).
+a key of the same kind. Source: PostgreSQL 15, the in_range support functions (such as in_range_date_interval).
 """
 
 from __future__ import annotations

@@ -265,7 +265,7 @@ def array_prepend(value: Any, array: Array | None) -> Array:
 
 @implements("array_cat")
 def array_cat(a: Array | None, b: Array | None) -> Array | None:
-    """Two arrays end to end, or an array with one more row."""
+    """Concatenate two arrays, or add a row to an array."""
     if a is None or b is None:
         return b if a is None else a
     if not b.dims:

@@ -182,7 +182,7 @@ def _gaps(a: Cube, b: Cube) -> Corner:
 
 @implements("cube_distance")
 def cube_distance(a: Cube, b: Cube) -> float:
-    """Between two cubes."""
+    """The distance between two cubes."""
     total = 0.0
     for gap in _gaps(a, b):  # one by one: `sum` and `hypot` round otherwise
         total += gap * gap

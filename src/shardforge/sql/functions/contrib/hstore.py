@@ -148,7 +148,7 @@ implements("hstore_exists_all")(
 
 @implements("hstore_contains")
 def contains(value: Hstore, other: Hstore) -> bool:
-    """Whether it has every pair of the other."""
+    """Whether `value` has every pair of `other`."""
     return not without_pairs(other, value)
 
 

@@ -1,6 +1,6 @@
 """Extension pg_stat_statements, as it is where PostgreSQL has not loaded its library: declared, and counting nothing.
 
-Schemas that were dumped with it load, and whoever asks for figures learns that there are none.
+Schemas that were dumped with it load, and a query for its statistics fails with 55000, as it does there.
 Source: PostgreSQL 15, contrib/pg_stat_statements.
 """
 

@@ -1,7 +1,7 @@
 """Comparisons among date, time, timetz, timestamp and timestamptz, within a type and across types.
 
 A date compares with timestamps as its midnight, in the session's zone where a zone matters; a date beyond the
-range of timestamps is later than every finite one. Source: PostgreSQL 15, date_cmp_timestamp and its kin.
+range of timestamps is later than every finite one. Source: PostgreSQL 15, date_cmp_timestamp and similar functions.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ def interval_scale(value: Interval, typmod: int) -> Interval:
 
 
 SECONDS_MAX = 1e13
-"""More have more microseconds than fit into an interval."""
+"""The limit on seconds. More would not fit into an interval's microseconds."""
 
 
 @implements("make_interval")

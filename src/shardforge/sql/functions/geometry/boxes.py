@@ -131,7 +131,7 @@ def _nearest_side(box: Box, segment: Segment) -> tuple[float, Point]:
 
 @implements("dist_sb")
 def dist_sb(segment: Segment, box: Box) -> float:
-    """Between a segment and a box."""
+    """The distance between a segment and a box."""
     return 0.0 if meets_box(segment, box) else _nearest_side(box, segment)[0]
 
 

@@ -14,7 +14,7 @@ from shardforge.sql.types.geometry import EPSILON, Box, Circle, Point
 Extent = tuple[float, float]
 """(least x, greatest x)"""
 _ROUNDING: Final = 1e-12
-"""More than what rounding takes from a number, as a part of it."""
+"""An upper bound on the relative error of rounding."""
 
 
 def _of_point(point: Point) -> Extent:

@@ -108,7 +108,7 @@ def line_eq(one: Line, other: Line) -> bool:
 
 @implements("line_distance")
 def line_distance(one: Line, other: Line) -> float:
-    """Between two lines: 0 unless they are parallel."""
+    """The distance between two lines: 0 unless they are parallel."""
     if crossing_of_lines(one, other) is not None:
         return 0.0
     ratio = next((divide(a, b) for a, b in zip(one[:2], other[:2], strict=True) if _counts(a) and _counts(b)), 1.0)

@@ -98,7 +98,7 @@ def _least(distances: Iterator[float]) -> float | None:
 
 @implements("path_distance")
 def path_distance(one: Path, other: Path) -> float | None:
-    """Between two paths."""
+    """The distance between two paths."""
     return _least(
         nearest_between(a, b)[0] for a in _edges(one[1], closed=one[0]) for b in _edges(other[1], closed=other[0])
     )
@@ -106,7 +106,7 @@ def path_distance(one: Path, other: Path) -> float | None:
 
 @implements("dist_ppath")
 def dist_ppath(point: Point, path: Path) -> float:
-    """Between a point and a path; 0 for an open path of a single point."""
+    """The distance between a point and a path; 0 for an open path of a single point."""
     closed, points = path
     return _least(nearest_on_segment(edge, point)[0] for edge in _edges(points, closed=closed)) or 0.0
 
@@ -207,7 +207,7 @@ def poly_overlap(a: Points, b: Points) -> bool:
 
 @implements("poly_distance")
 def poly_distance(a: Points, b: Points) -> float | None:
-    """Between two polygons."""
+    """The distance between two polygons."""
     return 0.0 if poly_overlap(a, b) else path_distance((True, a), (True, b))
 
 
@@ -270,7 +270,7 @@ implements("pt_contained_poly")(lambda point, polygon: place_in(point, polygon) 
 
 @implements("dist_ppoly")
 def dist_ppoly(point: Point, polygon: Points) -> float:
-    """Between a point and a polygon."""
+    """The distance between a point and a polygon."""
     if place_in(point, polygon) != 0:
         return 0.0
     edges = chain([(polygon[0], polygon[-1])], _edges(polygon, closed=False))
@@ -284,7 +284,7 @@ implements("dist_polyp")(lambda polygon, point: dist_ppoly(point, polygon))
 
 @implements("dist_cpoly")
 def dist_cpoly(circle: Circle, polygon: Points) -> float:
-    """Between a circle and a polygon."""
+    """The distance between a circle and a polygon."""
     found = subtract(dist_ppoly(circle[0], polygon), circle[1])
     return 0.0 if found < 0 else found
 

@@ -92,7 +92,7 @@ def hypotenuse(x: float, y: float) -> float:
 
 
 def distance(a: Point, b: Point) -> float:
-    """Between two points."""
+    """The distance between two points."""
     return hypotenuse(subtract(a[0], b[0]), subtract(a[1], b[1]))
 
 
@@ -208,7 +208,7 @@ def nearest_on_segment(segment: Segment, point: Point) -> tuple[float, Point]:
 
 
 def nearest(found: Iterable[tuple[float, Point]]) -> tuple[float, Point]:
-    """The first of those with the least distance."""
+    """The first of the points with the least distance."""
     return reduce(lambda best, other: other if nan_lt(other[0], best[0]) else best, found)
 
 

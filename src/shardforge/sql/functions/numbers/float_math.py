@@ -94,7 +94,7 @@ def dround(value: float) -> float:
 
 @implements("dceil")
 def dceil(value: float) -> float:
-    """Up to an integer."""
+    """Round up to an integer."""
     return math.copysign(float(math.ceil(value)), value) if abs(value) < _BIG else value
 
 

@@ -22,7 +22,7 @@ def _division_by_zero() -> QueryError:
 
 @implements("cash_pl")
 def add(a: int, b: int) -> int:
-    """Two amounts together."""
+    """The sum of two amounts."""
     return _checked(a + b)
 
 

@@ -210,7 +210,7 @@ implements("trunc(numeric)")(lambda a: numeric_trunc(a, 0))
 
 @implements("numeric_ceil")
 def numeric_ceil(a: Decimal) -> Decimal:
-    """Up to an integer."""
+    """Round up to an integer."""
     return _to_scale(a, 0, "ROUND_CEILING") if a.is_finite() else a
 
 

@@ -18,7 +18,7 @@ from shardforge.sql.types.numeric import EXACT
 DIVIDED_AT_ONCE: Final = 1000
 """Digits of a quotient that one step finds."""
 COMPUTED_AT_ONCE: Final = 200
-"""Up to so many digits the library finds a root, a power or a logarithm in about a millisecond."""
+"""The number of digits up to which `decimal` finds a root, a power or a logarithm in about a millisecond."""
 _LEADING_DIGITS: Final = 300
 """The number of digits by which one step of `gcd` shortens its numbers, roughly."""
 _FIRST_DIGITS: Final = 8

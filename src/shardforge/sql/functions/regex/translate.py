@@ -3,7 +3,7 @@
 Whether a text matches is the same question for all. Where a match ends is not: PostgreSQL takes the longest (or, when
 the first quantifier is non-greedy, the shortest) match of the whole expression, Python the first that backtracking
 finds. So `re` is asked only where both must agree, and where it cannot take long: in short texts, with one quantifier
-at most that leaves it a choice. `matching` does the rest. Submatches agree where branches cannot compete; where they
+at most that leaves it a choice. `engines` does the rest. Submatches agree where branches cannot compete; where they
 could differ, `submatches` takes the match apart.
 Source: PostgreSQL 15, chapter 9.7.3.
 """

@@ -1,5 +1,6 @@
-"""The functions of `information_schema`, by which drivers read keys and the lengths of types; `varchartypmodin` and
-its kin, which give the number that stands for such a length.
+"""The functions of `information_schema`, by which drivers read keys and the lengths of types.
+
+varchartypmodin and similar functions, which convert such a length to a typmod, are here too.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """

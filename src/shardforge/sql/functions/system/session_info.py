@@ -113,7 +113,7 @@ def pg_my_temp_schema(context: EvalContext) -> int:
 
 @implements("pg_is_other_temp_schema", context=True, needs_leader=True)
 def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
-    """Whether it is the temporary schema of another session."""
+    """Whether a schema is the temporary schema of another session."""
     schema = context.catalog.snapshot.schema_by_id(oid)
     return schema is not None and schema.temporary_session not in (0, context.session.process_id)
 
@@ -165,7 +165,7 @@ def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
 
 @implements("pg_safe_snapshot_blocking_pids", needs_leader=True)
 def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
-    """Nobody: every snapshot is a safe one."""
+    """An empty array, since every snapshot is safe."""
     return Array(())
 
 

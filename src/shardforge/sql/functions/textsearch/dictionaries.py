@@ -34,7 +34,7 @@ class Found(NamedTuple):
     prefix: bool = False
     """Whether a query means all words that begin so."""
     passed_on: bool = False
-    """Whether it is a word for the next dictionary."""
+    """Whether the lexeme is passed on to the next dictionary."""
 
 
 Dictionary: TypeAlias = Callable[[str], "Found | None"]

@@ -47,7 +47,7 @@ class _Piece(NamedTuple):
     kind: int
     found: frozenset[Word] = frozenset()
     again: bool = False
-    """Whether it is the piece before once more: a word counts as often as the query has it."""
+    """Whether this piece repeats the one before: a word counts as often as the query has it."""
 
     @property
     def is_word(self) -> bool:

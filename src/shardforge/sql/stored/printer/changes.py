@@ -1,6 +1,6 @@
 """Printing INSERT, UPDATE, DELETE, MERGE and NOTIFY, as the actions of rules and in the bodies of routines.
 
-Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_insert_query_def and its kin).
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_insert_query_def and similar functions).
 """
 
 from __future__ import annotations

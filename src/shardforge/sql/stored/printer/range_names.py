@@ -36,7 +36,7 @@ class Entry:
     own: list[str]
     """The names that its columns have without an alias."""
     name: str = ""
-    """Empty for a join without an alias."""
+    """The item's name; empty for a join without an alias."""
     columns: list[str] = field(default_factory=list)
     sides: tuple[Entry, ...] = ()
     sources: list[tuple[int | None, int | None]] = field(default_factory=list)

@@ -49,11 +49,11 @@ class Term(NamedTuple):
 
     @property
     def is_closed(self) -> bool:
-        """Whether it needs no parentheses anywhere."""
+        """Whether the term needs no parentheses anywhere."""
         return self.kind in _CLOSED
 
     def binds_inside(self, outer: Kind, operator: str = "", *, first: bool = False) -> bool:
-        """Whether it needs no parentheses as an operand of `outer`; `first`: as the left one of a binary operator."""
+        """Whether the term needs no parentheses as an operand of `outer`; `first`: as a binary operator's left one."""
         if self.is_closed:
             return True
         if outer is Kind.OPERATOR and self.kind is Kind.OPERATOR:

@@ -43,7 +43,7 @@ def inner_product(left: bytes, right: bytes) -> float:
 
 
 def vector_negative_inner_product(left: bytes, right: bytes) -> float:
-    """Less for what is more alike: `<#>`."""
+    """The negated inner product, which is less for more similar vectors: `<#>`."""
     return -inner_product(left, right)
 
 

@@ -1,6 +1,6 @@
 """The codecs of date, time, timetz, timestamp and timestamptz.
 
-Text and binary forms live in datetime_text; here are only the codecs and their precision modifiers.
+Text and binary forms are in `text`. This module has only the codecs and their precision modifiers.
 Source: PostgreSQL 15, section 8.5.
 """
 

@@ -1,4 +1,4 @@
-"""The interval type as the registry sees it. Text lives in interval_text.
+"""The codec of interval. Its text forms are in `interval_text`.
 
 Order and equality are by total length, months of 30 days: '1 mon' = '30 days'. Source: PostgreSQL 15, section 8.5.4.
 """
