@@ -140,17 +140,17 @@ class Proxies:
 
     def place(self, number: int, server: ServerProcess) -> None:
         """A proxy that the other nodes dial."""
-        door = socket.create_server(("127.0.0.1", 0))
-        self._relays.append(door)
-        advertised = f"127.0.0.1:{door.getsockname()[1]}"
+        relay = socket.create_server(("127.0.0.1", 0))
+        self._relays.append(relay)
+        advertised = f"127.0.0.1:{relay.getsockname()[1]}"
         server.settings = {**server.settings, "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS": advertised}
-        accept = threading.Thread(target=self._accept, args=(door, number, server), daemon=True)
+        accept = threading.Thread(target=self._accept, args=(relay, number, server), daemon=True)
         accept.start()
 
-    def _accept(self, door: socket.socket, number: int, server: ServerProcess) -> None:
+    def _accept(self, relay: socket.socket, number: int, server: ServerProcess) -> None:
         while True:
             try:
-                near, _ = door.accept()
+                near, _ = relay.accept()
             except OSError:
                 return
             try:
@@ -171,10 +171,10 @@ class Proxies:
 
     def close(self) -> None:
         """Accept nothing any more."""
-        for door in self._relays:
+        for relay in self._relays:
             with suppress(OSError):
-                door.shutdown(socket.SHUT_RDWR)
-            door.close()
+                relay.shutdown(socket.SHUT_RDWR)
+            relay.close()
 
 
 class _Pair:

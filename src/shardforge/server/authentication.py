@@ -1,4 +1,4 @@
-"""Who has to prove a password, and what a client is told whose proof is wrong. All protocols go by it."""
+"""The rule for who has to prove a password, and the error for a wrong proof. All protocols go by them."""
 
 from __future__ import annotations
 

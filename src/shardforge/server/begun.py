@@ -7,7 +7,7 @@ from typing import Any
 
 
 class _Park:
-    """What a flow yields to wait for `resume` rather than for a future."""
+    """The value that a flow yields to wait for `resume` rather than for a future."""
 
     def __await__(self) -> Generator[_Park, None, None]:
         yield self
@@ -28,7 +28,7 @@ class Begun(Generator[Any, None, Any]):
         self._error: BaseException | None = None
         self.ended = False
         self.result: Any = None
-        """What it returned, if it has ended."""
+        """The coroutine's result, if it has ended."""
         try:
             self._waits_for = coroutine.send(None)
         except StopIteration as end:
@@ -45,7 +45,7 @@ class Begun(Generator[Any, None, Any]):
         return self.send(None)
 
     def send(self, _: None) -> Any:
-        """What it waits for first, and then goes on. The flow that awaits it has just been resumed: no PARK."""
+        """Yield what it waits for first, then go on. The flow that awaits it has just been resumed: no PARK."""
         if self._error is not None:
             raise self._error
         waits_for, self._waits_for = self._waits_for, PARK

@@ -24,13 +24,13 @@ Decoder = Callable[[bytes], Any]
 _INTEGERS = {20, 21, 23, 26}
 _TEXTS = {25, 1043, 19, 705, 1042, 114}
 _DIGITS = {21: 4, 23: 9, 20: 18}
-"""So many decimal digits are surely a value of the type."""
+"""The number of decimal digits that surely make a value of the type."""
 _BOOL = 16
 _BYTEA = 17
 LARGE_BYTES = 1 << 20
-"""Copying so much takes a part of a millisecond: others have their turns after each larger value."""
+"""Copying so much takes a part of a millisecond. The code yields after each larger value."""
 REMEMBERED_MAX = 200
-"""So many shapes of parameters, and of rows, are remembered for a session."""
+"""The most shapes of parameters, and of rows, that are remembered for a session."""
 
 
 def _bool_text(value: bool) -> bytes:  # a value of the type
@@ -93,10 +93,10 @@ class ParameterDecoder:
         self._settings = settings
         self._version = -1
         self._decoders: dict[tuple[tuple[int, ...], tuple[int, ...]], list[Decoder]] = {}
-        """By the types of parameters and the formats given for them."""
+        """The decoders, by the types of parameters and the formats given for them."""
 
     def decoders(self, types: tuple[int, ...], formats: tuple[int, ...]) -> list[Decoder]:
-        """What reads parameters of these types in these formats, one for each."""
+        """The decoders of parameters of these types in these formats, one for each."""
         if self._settings.version != self._version:
             self._version = self._settings.version
             self._decoders.clear()

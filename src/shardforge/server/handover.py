@@ -15,14 +15,14 @@ from dataclasses import dataclass
 from struct import Struct
 
 REPORT = Struct("!II")
-"""What a process tells the first one: the clients that it was ever handed over this link, and those that it has now."""
+"""A process's report to the first one: the clients that it was ever handed over this link, and those it has now."""
 REPORT_SECONDS = 0.1
 """How often it does, if something has changed."""
 READ_BYTES = 512 * REPORT.size
 PATIENCE_SECONDS = 1.0
 """A process that leaves a client waiting for so long gets no more until it has taken one."""
 AT_ONCE_MAX = 64
-"""Clients that are taken before the event loop turns."""
+"""The most clients that are taken in one pass of the event loop."""
 
 log = logging.getLogger("shardforge.listener")
 
@@ -39,7 +39,7 @@ class Share:
 
     @property
     def clients(self) -> int:
-        """Those that it has, and those on their way."""
+        """The number of clients that it has, with those on their way."""
         return self.present + self.handed - self.taken
 
     def hangs(self, now: float) -> bool:

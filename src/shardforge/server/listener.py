@@ -27,14 +27,14 @@ from shardforge.errors import NetworkError
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
-"""So many file descriptors, or a quarter of them, clients' connections never get: the shards need them."""
+"""The file descriptors that are kept from clients, or a quarter of all if that is less: the shards need them."""
 REFUSAL = b"Esorry, too many clients already\n\0"
 """How PostgreSQL refuses a client before it knows its protocol version."""
 EXHAUSTED_SECONDS = 1.0
 """How long no connection is accepted once the process has no file descriptor left."""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
-"""Of TLS's first message: more than it has as a rule."""
+"""The bytes that are read of TLS's first message: more than it has as a rule."""
 
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
@@ -43,7 +43,7 @@ log = logging.getLogger("shardforge.listener")
 
 @dataclass(slots=True)
 class Callers:
-    """Who serves whom. What is None is not there: other nodes, gRPC, TLS."""
+    """The protocols for each kind of caller. Other nodes, gRPC and TLS are None where they are not served."""
 
     postgres: Callable[[bool], asyncio.Protocol]
     """Given whether TLS is up already."""
@@ -231,7 +231,7 @@ class Listener:
             raise
 
     def protocol_by_alpn(self, name: str | None) -> asyncio.Protocol | None:
-        """Who serves a client that asked for `name` while TLS was set up; None: nobody."""
+        """The protocol for a client that asked for `name` while TLS was set up; None: there is none."""
         if name == "postgresql":
             return self._callers.postgres(True)
         if name == "h2" and self._callers.grpc is not None:
@@ -268,7 +268,7 @@ def open_sockets(infos: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
 
 
 def cannot_listen(host: str, port: int, error: OSError) -> NetworkError:
-    """What to say when an address cannot be had."""
+    """The error for an address that cannot be had."""
     return NetworkError(
         f"cannot listen on {host}:{port}: {error.strerror or error}",
         "08006",

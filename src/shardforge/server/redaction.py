@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final
 
 SHOWN_MAX: Final = 10_000
-"""So many characters of a text are shown."""
+"""The most characters of a text that are shown."""
 
 _tokens = re.compile(
     r"""

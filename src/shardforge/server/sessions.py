@@ -50,7 +50,7 @@ _STANDBY = {
 
 
 class Client(Protocol):
-    """What a session belongs to: a connection, or a gRPC call."""
+    """The owner of a session: a connection, or a gRPC call."""
 
     def interrupt(self, reason: QueryError, *, everywhere: bool = True) -> None:
         """Cancel the statement that runs now, if one does; `everywhere`: also where another node runs it."""
@@ -75,11 +75,11 @@ class FollowerSessions(Protocol):
 
     @property
     def instance(self) -> Instance | None:
-        """What they run on; None while there are none."""
+        """The instance that these sessions run on; None while there are none."""
         ...
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
-        """What was set for a role's sessions in a database, as far as this node can tell without waiting."""
+        """The settings of a role's sessions in a database, as far as this node can tell without waiting."""
         ...
 
     async def ready(self, level: str) -> Instance | None:
@@ -96,20 +96,20 @@ class NotTaken(Exception):  # noqa: N818  # an outcome
 
 
 class Sessions:
-    """One node's."""
+    """The sessions of one node."""
 
     def __init__(self, config: Config, telemetry: Telemetry, clock: Clock) -> None:
         self.config = config
         self.telemetry = telemetry
         self.log = StatementLog(config, telemetry, clock)
         self.instance: Instance | None = None
-        """What sessions run on; None while this node does not serve."""
+        """The instance that sessions run on; None while this node does not serve."""
         self.following: FollowerSessions | None = None
         """Set where other nodes may serve."""
         self.replicas: Replicas | None = None
-        """Those of this node, for queries of clients whose transactions another one holds."""
+        """The replicas of this node, for queries of clients whose transactions another one holds."""
         self.outcomes: Outcomes | None = None
-        """Of commits whose leader was lost."""
+        """The outcomes of commits whose leader was lost."""
         self.other_leading_node: Callable[[], NodeId | None] = lambda: None
         """Which other node serves clients; None: this one does, or nobody is known to."""
         self.on_look: Callable[[], None] = lambda: None
@@ -117,11 +117,11 @@ class Sessions:
         self.cancel_at: Callable[[NodeId | None, int, bytes], None] = lambda node, process_id, secret: None
         """Has another node, or all others (None), cancel the statement that it runs for a session (`cancel_run`)."""
         self.remote: Instance | None = None
-        """What sessions run on here whose leader is another node (`server.remote`)."""
+        """The instance of the sessions here whose leader is another node (`server.remote`)."""
         self.remote_memory = WriteMemory(config.sql.transaction_bytes, config.sql.stream_bytes)
-        """For what they have written and the leader does not know yet."""
+        """The memory for the writes of those sessions that the leader does not know yet."""
         self.steps = Steps()
-        """Those of transactions that are held here and run on other nodes."""
+        """The requests of transactions that are held here and run on other nodes."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
         self.claimants: set[asyncio.Future[None]] = set()
@@ -152,7 +152,7 @@ class Sessions:
 
     @property
     def instances(self) -> list[Instance]:
-        """What sessions run on: the instance that serves, and the one that answers followers' reads."""
+        """The instances that sessions run on: the one that serves, and the one that answers followers' reads."""
         following = None if self.following is None else self.following.instance
         return [one for one in (self.instance, following) if one is not None]
 
@@ -167,7 +167,7 @@ class Sessions:
         return self.instance
 
     async def on_leading_node(self, ask: Callable[[NodeId], Awaitable[T]]) -> T | None:
-        """What `ask` gives for the other node that serves; None when this one does.
+        """The result of `ask` for the other node that serves; None when this one does.
 
         While no node serves, or the one that did raises NotTaken, it is looked again who serves, for a while.
         Raises ConsensusError 57P03 in the end.
@@ -306,7 +306,7 @@ class Sessions:
             await asyncio.wait(closing)
 
     async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a serving term, or after a while."""
+        """Return when no client has anything to claim in a leader term, or after a while."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.serving_seconds
         while loop.time() < deadline:
@@ -361,7 +361,7 @@ class Sessions:
 
 
 def _has_claims(session: Session, term: int) -> bool:
-    """Whether a client of this node has something that an earlier serving term than this one holds for it."""
+    """Whether a client of this node has something that an earlier leader term than this one holds for it."""
     if isinstance(session, RemoteSession):
         return session.term < term and session.restorable.has_claims
     if session.gateway is not None or session.instance.catalog.term >= term:

@@ -1,4 +1,4 @@
-"""What is counted and written down of statements, whichever protocol they came by."""
+"""The metrics and the log of statements, whichever protocol they came by."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ ID_BYTES: Final = 4
 
 
 class Steps:
-    """Those of all sessions that are held here."""
+    """The requests of all sessions that are held here."""
 
     def __init__(self) -> None:
         self._services: dict[tuple[NodeId, bytes], TransactionService] = {}
@@ -44,7 +44,7 @@ class Steps:
         self._services[node, number.to_bytes(ID_BYTES, "big")] = service
 
     async def remove(self, node: NodeId, number: int) -> None:
-        """It does not any more: what it has asked for is given up."""
+        """A node no longer runs a session's statements: what it has asked for is given up."""
         service = self._services.pop((node, number.to_bytes(ID_BYTES, "big")), None)
         if service is None:
             return
@@ -79,7 +79,7 @@ class Steps:
 
     @property
     def handlers(self) -> dict[str, CallHandler]:
-        """Who answers which call."""
+        """The handler of each call, by the method's name."""
         return {STEP: self.take, GIVE_UP: self.give_up, GRANT: self.grant, USE: self.use}
 
     async def give_up(self, node: NodeId, body: bytes) -> bytes:

@@ -19,7 +19,7 @@ class ServerTls(NamedTuple):
 
     context: ssl.SSLContext
     binding: bytes
-    """What channel binding compares; empty: clients cannot bind."""
+    """The value that channel binding compares; empty: clients cannot bind."""
 
 
 def server_tls(config: Config) -> ServerTls | None:
@@ -44,7 +44,7 @@ def server_tls(config: Config) -> ServerTls | None:
 
 
 def binding_of(certificate: bytes) -> bytes:
-    """What channel binding of type tls-server-end-point (RFC 5929) compares, of a certificate in DER form.
+    """The channel binding of type tls-server-end-point (RFC 5929) for a certificate in DER form.
 
     Empty where the certificate's signature names no hash (Ed25519): clients cannot tell what to compare either.
     """

@@ -1,1 +1,7 @@
-"""The public gRPC API: `gateway` lets its connections in, `service` answers calls; the first one loads gRPC."""
+"""This package serves the public gRPC API.
+
+The listener hands connections to `gateway`, which loads gRPC when the first one comes. `service` answers the calls, and
+passes those that need the catalog on to the leading node.
+
+Invariant: each call that runs statements has a session of its own, which is gone when the call has been answered.
+"""

@@ -1,4 +1,4 @@
-"""Who calls: the client behind a connection, its user, and the proof. The rules are those of PostgreSQL's protocol.
+"""The authentication of a call: its client, its user, and the proof. The rules are those of PostgreSQL's protocol.
 
 Basic credentials carry the password itself, so it is checked against the role's SCRAM verifier here. That takes
 milliseconds on a thread, and once for each password: what was right is remembered as a keyed digest.
@@ -28,7 +28,7 @@ REMEMBERED_MAX = 1000
 
 
 class Client(NamedTuple):
-    """Who is at the other end. `node`: another node, which passes on what its own clients call."""
+    """The other end of a connection. `node`: another node, which passes on what its own clients call."""
 
     host: str
     port: int
@@ -39,7 +39,7 @@ class Client(NamedTuple):
 
 
 class Credentials(NamedTuple):
-    """Who a call says that it is by."""
+    """The identity that a call claims."""
 
     user: str
     password: str | None
@@ -84,7 +84,7 @@ class Passwords:
         self._blocking = blocking
         self._key = secrets.token_bytes(32)
         self._right: dict[Verifier, bytes] = {}
-        """By verifier: a digest of the password that was right."""
+        """A digest of the password that was right, by verifier."""
 
     async def check(
         self, security: SecurityConfig, client: Client, given: Credentials, role: Role | None, wall_us: int

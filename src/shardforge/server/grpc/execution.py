@@ -49,11 +49,11 @@ T = TypeVar("T")
 
 RESULT_BYTES_MAX = 64 * 1024 * 1024
 RESULT_BYTES = 4 * 1024 * 1024 - 64 * 1024
-"""What a client takes that has not asked for more: gRPC's usual limit, less room for what is around a result."""
+"""The largest result unless a client asks for more: gRPC's usual limit, less room for what is around a result."""
 NO_SETTINGS = {"user", "database", "options", "replication"}
-"""What a start-up packet has beside settings."""
+"""The fields of a start-up packet that are no settings."""
 SLICE_ROWS = 1000
-"""So many rows are packed before others have a turn: about 5 ms."""
+"""The number of rows that are packed in one time slice: about 5 ms."""
 RETRIES_MAX = 100
 RETRIED = ("40001", "40P01")
 
@@ -68,7 +68,7 @@ _MODES = {
 
 
 class Caller(NamedTuple):
-    """Who has been let in."""
+    """A caller that has been authenticated."""
 
     client: Client
     credentials: Credentials
@@ -186,7 +186,7 @@ async def _in_session(
     settings: Mapping[str, str],
     work: Callable[[_Run], Awaitable[T]],
 ) -> T:
-    """What `work` gives in a session made for it. Whatever happens, nothing of the session is left.
+    """The result of `work` in a session made for it. Whatever happens, nothing of the session is left.
 
     It has a task of its own, as gRPC leaves a call unanswered whose own task is cancelled.
     """
@@ -230,7 +230,7 @@ class _Run:
         self._call = call
         self._parameters = ParameterDecoder(session.settings)
         self.failure: DatabaseError | None = None
-        """What a statement failed with, before it was cancelled too."""
+        """The error that a statement failed with, before it was cancelled too."""
 
     async def control(self, sql: str) -> None:
         """Run a statement of ours."""
@@ -291,7 +291,7 @@ class _Run:
         async for batch in outcome.batches or once(outcome.rows or []):
             for start in range(0, len(batch), SLICE_ROWS):
                 writer.add(batch[start : start + SLICE_ROWS])
-                await asyncio.sleep(0)  # the others, and the other nodes, have their turns too
+                await asyncio.sleep(0)  # other clients and other nodes are served too
         tag = outcome.complete(writer.count)
         return writer.finish(f"SELECT {writer.count}" if tag == "SELECT" else tag)
 
@@ -300,7 +300,7 @@ class _Run:
         await self._guarded("COMMIT", self._session.commit, interruptible=False)
 
     def notices(self) -> list[pb.Notice]:
-        """What the session has to say beside its results."""
+        """The notices that the session has queued beside its results."""
         found = [
             pb.Notice(
                 severity=severity,

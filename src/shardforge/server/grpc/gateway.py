@@ -40,7 +40,7 @@ log = logging.getLogger("shardforge.grpc")
 
 
 class Joined(NamedTuple):
-    """What a node that has joined has to know."""
+    """The facts that a node needs once it has joined."""
 
     node: NodeId
     cluster_id: str
@@ -50,7 +50,7 @@ class Joined(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """What a node does for whoever asks it about the cluster. They raise DatabaseError."""
+    """A node's answers to requests about the cluster. They raise DatabaseError."""
 
     status: Callable[[], Awaitable[dict[str, Any]]]
     leave: Callable[[NodeId], Awaitable[None]]
@@ -95,11 +95,11 @@ class _Held(asyncio.Protocol):
 
 
 async def _nothing() -> None:
-    """What is done for a connection that is to be closed once it has been made."""
+    """Do nothing: the connection is to be closed once it has been made."""
 
 
 class Gateway:
-    """One node's door for gRPC."""
+    """One node's entry point for gRPC."""
 
     def __init__(self, sessions: Sessions, peers: PeerNetwork, blocking: Blocking, cluster: Cluster) -> None:
         self.sessions = sessions
@@ -110,7 +110,7 @@ class Gateway:
         self._starting: asyncio.Task[str] | None = None
         self._folder: Path | None = None
         self._clients: dict[str, Client] = {}
-        """By the name of their connection's other half."""
+        """The clients, by the name of their connection's other half."""
         self._made = 0
         self._pipes: set[Pipe] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -130,7 +130,7 @@ class Gateway:
         )
 
     def client(self, peer: str) -> Client | None:
-        """Who is behind the peer that gRPC names; None: it is gone."""
+        """The client behind the peer that gRPC names; None: it is gone."""
         return self._clients.get(peer.rpartition("/")[2])
 
     def _arriving(self, client: Callable[[asyncio.BaseTransport, str, int], Client]) -> asyncio.Protocol:

@@ -1,4 +1,4 @@
-"""Requests with statements, of which large ones are read in pieces: protobuf reads all of a request in one turn.
+"""Requests with statements, of which large ones are read in pieces: protobuf reads all of a request without a yield.
 
     ExecuteQueryRequest, ExecuteTransactionRequest   ->   the same without statements, and the statements
 

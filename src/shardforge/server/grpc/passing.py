@@ -43,7 +43,7 @@ Metadata = Sequence[tuple[str, str | bytes]]
 
 
 class Passed(Exception):  # noqa: N818  # an answer
-    """What the other node answered is an error."""
+    """The other node has answered with an error."""
 
     def __init__(self, code: grpc.StatusCode, details: str, trailing: Metadata) -> None:
         super().__init__(details)

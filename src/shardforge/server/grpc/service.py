@@ -192,7 +192,7 @@ class Service:
     # ---- who calls, and who answers --------------------------------------------------------------
 
     def _client(self, context: Context) -> Client:
-        """Who calls. Raises NetworkError."""
+        """The client that calls. Raises NetworkError."""
         link = self._gateway.client(context.peer())
         if link is None:
             raise NetworkError("the connection is being closed", "08006")
@@ -201,7 +201,7 @@ class Service:
         return client
 
     async def _served(self, method: str, work: Work, request: bytes, context: Context) -> bytes:
-        """What `work` gives on the leading node. Raises what it raises, DatabaseError and Passed."""
+        """The result of `work` on the leading node. Raises what it raises, DatabaseError and Passed."""
         sessions, client = self._sessions, self._client(context)
         follower = await self._follower(method, request, client, context)
         if follower is not None:

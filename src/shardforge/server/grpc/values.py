@@ -21,7 +21,7 @@ from shardforge.v1 import database_pb2 as pb
 TypeNamed = Callable[[str], int]
 """The oid of a type by its name; raises QueryError 42704."""
 Maker = Callable[[Any], Any]
-"""Makes a Value; of a large text or bytea its pieces, as a message would copy it in one turn."""
+"""Makes a Value; of a large text or bytea its pieces, as a message would copy it without a yield."""
 
 _TEXT, _BINARY = 0, 1
 _INTEGERS = (oids.INT2, oids.INT4, oids.INT8, oids.OID)
@@ -34,7 +34,7 @@ _VALUES = pb.Row.VALUES_FIELD_NUMBER
 
 
 class Parameters(NamedTuple):
-    """What Parse and Bind would have been given."""
+    """The parameters as Parse and Bind would have been given them."""
 
     types: tuple[int, ...]
     """0: whatever the statement makes of it."""
@@ -175,7 +175,7 @@ def delimited(field: int, message: Sequence[bytes]) -> list[bytes]:
 
 
 def _head(field: int, size: int) -> bytes:
-    """What stands before a field of that many bytes. Source: protobuf's encoding, length-delimited records."""
+    """The header of a field of that many bytes. Source: protobuf's encoding, length-delimited records."""
     head = bytearray([field << 3 | 2])
     while size > 0x7F:
         head.append(size & 0x7F | 0x80)

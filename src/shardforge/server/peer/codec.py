@@ -45,7 +45,7 @@ HELLO_BYTES_MAX = 64 * 1024
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """Who speaks. A node that does not belong to a cluster yet has no `cluster_id`.
+    """The identity of the node that speaks. A node that does not belong to a cluster yet has no `cluster_id`.
 
     `splice` is set when this connection is to become a pipe of raw bytes: what the other side must know about it.
     """

@@ -29,7 +29,7 @@ PROOF: Final = 8
 
 HEADER_BYTES: Final = 9
 BEFORE_BODY_BYTES_MAX: Final = 9 + 255
-"""Of a payload: the id of a call, and a method's name."""
+"""The most bytes before a payload's body: the id of a call, and a method's name."""
 PAYLOAD_BYTES_MAX: Final = 1 << 30
 LARGE_BYTES: Final = 1 << 20
 """A larger payload is put together on a thread."""
@@ -118,7 +118,7 @@ class FrameReader:
 
     def __init__(self, payload_bytes_max: int = PAYLOAD_BYTES_MAX) -> None:
         self._pieces: list[bytes] = []
-        """What is held, as it came."""
+        """The bytes that are held, as they came."""
         self._held = 0
         self._needed = 0
         """Do not look at the pieces before they have so many bytes."""

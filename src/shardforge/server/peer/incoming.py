@@ -1,6 +1,6 @@
-"""What another node says to us on a connection that it dialled: frames are taken, calls are answered.
+"""The receiving side of a connection that another node has dialled: frames are taken, calls are answered.
 
-A handler that returns bytes has answered: that costs no task. What others return is awaited. All answers of one turn of
+A handler that returns bytes has answered: that costs no task. What others return is awaited. All answers of one pass of
 the event loop leave in one write.
 """
 
@@ -33,18 +33,18 @@ log = logging.getLogger("shardforge.peer")
 
 
 class Handlers:
-    """What this node answers, and whom."""
+    """The calls that this node answers, and whom it answers."""
 
     def __init__(self) -> None:
         self.of_members: dict[bytes, CallHandler] = {}
-        """By the method's name."""
+        """The handlers for members of the cluster, by the method's name."""
         self.waiting: set[asyncio.Future[bytes]] = set()
         """Answers that have yet to come."""
         self.of_strangers: dict[bytes, StrangerHandler] = {}
         """These answer whoever belongs to no cluster, and decide themselves how far to believe it."""
 
     def of_stranger(self, method: bytes) -> StrangerHandler:
-        """Who answers a node of no cluster. Raises NetworkError."""
+        """The handler for a node of no cluster. Raises NetworkError."""
         if method in self.of_strangers:
             return self.of_strangers[method]
         if method not in self.of_members:
@@ -124,7 +124,7 @@ class Incoming(asyncio.Protocol):
         self._writable = False
 
     def resume_writing(self) -> None:
-        """It reads again."""
+        """The other node reads again."""
         self._writable = True
         self._flush()
 

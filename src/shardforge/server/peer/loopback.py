@@ -1,4 +1,4 @@
-"""A connection between two protocols of this process: what one writes the other receives in the loop's next turn."""
+"""A connection between two protocols of this process: what one writes the other receives in the loop's next pass."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ class Loopback(asyncio.Transport):
             self._protocol.data_received(data)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Who receives from now on."""
+        """Set the protocol that receives from now on."""
         assert isinstance(protocol, asyncio.Protocol), "a stream's"
         self._protocol = protocol
 
     def get_protocol(self) -> asyncio.BaseProtocol:
-        """Who receives."""
+        """The protocol that receives."""
         return self._protocol
 
     def is_closing(self) -> bool:
@@ -55,7 +55,7 @@ class Loopback(asyncio.Transport):
     abort = close
 
     def pause_reading(self) -> None:
-        """What comes is little."""
+        """Do nothing: little data comes this way."""
 
     def resume_reading(self) -> None:
         """Nothing was held back."""

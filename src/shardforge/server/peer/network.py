@@ -114,7 +114,7 @@ class PeerNetwork:
             self._unknown_dropped += 1
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
-        """What the node's handler answers, or a DatabaseError."""
+        """Call a node, and return its handler's answer or a DatabaseError."""
         peer = self._peers.get(node)
         if peer is not None:
             return peer.call(method, body, seconds)
@@ -130,7 +130,7 @@ class PeerNetwork:
         return list(self._peers)
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Who takes the frames that arrive."""
+        """Set the handler of the frames that arrive."""
         self._take = handler
 
     def has_older_nodes(self) -> bool:
@@ -138,11 +138,11 @@ class PeerNetwork:
         return any(node in self._peers for node in self._older)
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Who is told when the connection from a node has broken."""
+        """Set the handler that is told when the connection from a node has broken."""
         self._lose = handler
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Who answers the calls of one method."""
+        """Set the handler of the calls of one method."""
         self._handlers.of_members[method.encode()] = handler
 
     # ---- nodes that belong to no cluster yet -----------------------------------------------------
@@ -201,7 +201,7 @@ class PeerNetwork:
         return handshake.hand_over(make)
 
     def on_splice(self, handler: SpliceHandler) -> None:
-        """Who takes the pipes that other nodes open."""
+        """Set the handler of the pipes that other nodes open."""
         self._splice = handler
 
     # ---- metrics ---------------------------------------------------------------------------------

@@ -39,9 +39,9 @@ class Standing(IntEnum):
 
     UNKNOWN = 0
     LOCAL = 1
-    """It is on this machine."""
+    """The caller is on this machine."""
     PROVEN = 2
-    """It has the cluster key, or a certificate of the cluster."""
+    """The caller has the cluster key, or a certificate of the cluster."""
 
 
 class Dialled(NamedTuple):
@@ -230,7 +230,7 @@ async def _introduce(handshake: Handshake, node: int, hello: Hello, secret: str)
 async def answer(
     handshake: Handshake, tls: ssl.SSLContext | None, node: int, secret: str, judge: Callable[[Hello, Standing], Hello]
 ) -> Hello:
-    """Who dialled this `node`, once `judge` has said whom to answer as. It refuses by raising DatabaseError.
+    """The hello of whoever dialled this `node`. `judge` says whom to answer as, or refuses with a DatabaseError.
 
     Raises what went wrong, as DatabaseError; the dialler has been told, and the connection is closing.
     """

@@ -23,7 +23,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     tls: bool
     packet: bytes
     binding: bytes = b""
-    """What the client may bind its proof of a password to: the certificate is that node's."""
+    """The channel binding for the client's proof of a password: the certificate is that node's."""
     runs_statements: bool = False
     """Whether that node runs the session's statements, and asks for what they need (`sql.remote`)."""
     proven: bool = False

@@ -1,6 +1,6 @@
 """Everything this node says to one other: one connection, dialled when there is something to say.
 
-Frames wait in a queue of bounded size, out of which the oldest fall; what waits goes out in one write a turn of the
+Frames wait in a queue of bounded size, out of which the oldest fall; what waits goes out in one write a pass of the
 event loop. When the other node cannot be reached, what waits is dropped: frames are lost, calls fail. Then it is
 dialled again after a pause that doubles up to a second, and at once when the other node dials us.
 """
@@ -112,7 +112,7 @@ class Peer:
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._frames: deque[tuple[bytes, bytes]] = deque()
-        """What waits, each as a header and a payload."""
+        """The waiting frames, each as a header and a payload."""
         self._frame_bytes = 0
         self._calls: list[tuple[Unanswered, bytes, bytes]] = []
         """Calls that wait, each with its frame in two parts."""
@@ -143,7 +143,7 @@ class Peer:
         self._wake()
 
     def call(self, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
-        """What the node answers; a DatabaseError when it refuses, or says nothing for so long."""
+        """The node's answer; a DatabaseError when it refuses, or says nothing for so long."""
         call = self._unanswered.begin(method, seconds)
         try:
             if self._call_bytes + len(body) > self._queue_bytes_max and self._calls:
@@ -157,14 +157,14 @@ class Peer:
         return call.answer
 
     def set_address(self, address: str) -> None:
-        """It has another address from now on."""
+        """The node has another address from now on."""
         if address != self.address:
             self.address = address
             self._drop_link()
             self.hurry()
 
     def hurry(self) -> None:
-        """It has just dialled us, so it is there: dial again without a pause."""
+        """The node has just dialled us, so it is there: dial again without a pause."""
         self._pause = PAUSE_SECONDS_MIN
         if self._nap is not None:
             settle(self._nap)

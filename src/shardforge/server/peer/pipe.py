@@ -18,7 +18,7 @@ class End(asyncio.Protocol):
         self.other: End = self
         self._pipe = pipe
         self._early: list[bytes] = []
-        """What came before there was another end."""
+        """The data that came before there was another end."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """This end is there."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Attachment:
-    """One client's."""
+    """The connection that carries one client's session to the leading node."""
 
     def __init__(self, forwarding: Forwarding, origin: Origin, upstream: Upstream) -> None:
         """`upstream`: the client has logged in there."""

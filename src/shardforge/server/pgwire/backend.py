@@ -1,4 +1,4 @@
-"""What the server sends: each function returns the bytes of one message. PURE.
+"""The messages that the server sends: each function returns the bytes of one message. PURE.
 
 Source: PostgreSQL 15, chapter 55.7 (formats) and 55.8 (error fields).
 """
@@ -40,7 +40,7 @@ def message(kind: bytes, body: bytes) -> bytes:
 
 
 def header(kind: bytes, size: int) -> bytes:
-    """What stands before a body of so many bytes."""
+    """The header of a message whose body has `size` bytes."""
     return _HEADER(kind, size + 4)
 
 
@@ -55,7 +55,7 @@ def parameter_status(name: str, value: str) -> bytes:
 
 
 def backend_key_data(process_id: int, secret: bytes) -> bytes:
-    """What a client must present to cancel this session's statement."""
+    """The key that a client must present to cancel this session's statement."""
     return message(b"K", struct.pack("!I", process_id) + secret)
 
 

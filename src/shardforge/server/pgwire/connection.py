@@ -38,7 +38,7 @@ LAST_WORD_SECONDS = 10.0
 log = logging.getLogger("shardforge.pgwire")
 
 LARGE_READ = 32 * 1024
-"""After so many bytes at once the loop turns before it reads this client again."""
+"""After a read of so many bytes, the event loop serves others before it reads this client again."""
 
 
 class Connection(asyncio.Protocol):
@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
         self._indexing = 0
-        """So many messages wait for a read index rather than for the flow."""
+        """The number of messages that wait for a read index rather than for the flow."""
         self._joining = False
         """Whether a thread puts a large message together."""
         self._reading = True
@@ -114,7 +114,7 @@ class Connection(asyncio.Protocol):
         """Cut into messages; run what can be run."""
         self.sessions.telemetry.bytes_received_total += len(data)
         if len(data) > LARGE_READ and self._reading and self.transport is not None:
-            # The loop would read this client on and on: the others, and the other nodes, have their turns too.
+            # The loop would read this client on and on: other clients and other nodes are served too.
             self.transport.pause_reading()
             self.loop.call_soon(self._read_on)
         messages: list[frontend.Message] = []
@@ -263,11 +263,11 @@ class Connection(asyncio.Protocol):
 
     @property
     def coming(self) -> Sequence[frontend.Message]:
-        """What the client has sent behind the message that is being answered."""
+        """The messages that the client has sent behind the one that is being answered."""
         return self._messages
 
     def bodies_here(self, kind: int) -> list[bytes]:
-        """Those of the next messages, as far as these are here already, and of a kind."""
+        """The bodies of the next messages, as far as these are here already and of one kind."""
         messages, found = self._messages, []
         while messages and messages[0][0] == kind:
             body = messages.popleft()[1]
@@ -415,7 +415,7 @@ class Connection(asyncio.Protocol):
         """Tell why the connection ends, behind all answers."""
         if isinstance(error, TermEndedError) and self._runs_elsewhere:
             if self.conversation is not None:
-                self.conversation.output.flush()  # the client's node goes on with the next leader
+                self.conversation.output.flush()  # the gateway goes on with the next leader
         elif self.conversation is not None:
             self.conversation.output.end(error)
         else:
@@ -515,7 +515,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def tls_binding(self) -> bytes:
-        """What the client may bind its proof of a password to; empty: nothing."""
+        """The channel binding for the client's proof of a password; empty: there is none."""
         if self.origin is not None:
             return self.origin.binding
         return self.offered_tls.binding if self.tls and self.offered_tls is not None else b""

@@ -1,9 +1,9 @@
-"""What the leader and a client's node say to each other on the client's connection, and the client never sees.
+"""Control messages between the leader and a gateway, on a client's connection. The client never sees them.
 
-Each aside has the form of a message of PostgreSQL's protocol, with a kind that the protocol does not use. So it keeps
+Each one has the form of a message of PostgreSQL's protocol, with a kind that the protocol does not use. So it keeps
 its place among the client's messages and their answers. This is the leader's side; `upstream` is the other.
 
-Invariant: the leader commits nothing for the client without a permit. So where the client's node has given none, it
+Invariant: the leader commits nothing for the client without a permit. So where the gateway has given none, it
 knows that the lost leader has committed nothing.
 """
 
@@ -34,10 +34,10 @@ NAMES: Final = ord("n")
 
 
 class ControlMessages:
-    """Of one session that this node holds for another."""
+    """The control messages of one session that this node holds for a gateway."""
 
     def __init__(self, session: Session, service: TransactionService, output: Output, *, replays: bool) -> None:
-        """`replays`: the other node knows more asides than the news."""
+        """`replays`: the other node knows more control messages than the session update."""
         self._session = session
         self._service = service
         self._output = output

@@ -48,12 +48,12 @@ T = TypeVar("T")
 QUERY, PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, SYNC, FLUSH, TERMINATE = b"QPBDECSHX"
 FUNCTION_CALL: Final = ord("F")
 UNNAMED_PORTAL: Final = b"P\0"
-"""What Describe mostly asks for."""
+"""The most common body of Describe."""
 WHOLE_PORTAL: Final = b"\0\0\0\0\0"
-"""What Execute mostly asks for: all rows of the unnamed portal."""
+"""The most common body of Execute: all rows of the unnamed portal."""
 
 SLICE_NS: Final = 2_000_000
-"""So long one client's messages are answered before others have their turn."""
+"""The time slice in which one client's messages are answered before the flow yields."""
 SLICE_MESSAGES: Final = 8
 """How often it is looked at the clock."""
 
@@ -82,9 +82,9 @@ class Conversation:
         self._skipping = False
         self.running = False
         self.pauses = False
-        """Whether others have their turn between two messages that the client has sent together."""
+        """Whether the flow has yielded between two messages that the client has sent together."""
         self.cancelled: QueryError | None = None
-        """What has cancelled the session during that pause: the next statement before Sync fails with it."""
+        """The error that has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
         self._timer = StatementTimer(connection.loop, connection.interrupt)
@@ -92,7 +92,7 @@ class Conversation:
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
         self._slice_ends = 0
-        """When the flow gives others a turn; 0: it has just waited."""
+        """When the flow's time slice ends; 0: it has just waited."""
         self.wants_index = False
         """Whether the next message is answered at once when there is a read index (`txn.read_index`)."""
         self._begun: Begun | None = None
@@ -105,7 +105,7 @@ class Conversation:
             SYNC: self._sync_now,
             FLUSH: self._flush,
         }
-        """What can be done at once; False when it has to wait for something, and nothing was done."""
+        """The handlers that answer at once. Each returns False, having done nothing, where it would wait."""
 
     # ------------------------------------------------------------ the loop
 
@@ -227,7 +227,7 @@ class Conversation:
             self._timeout = self._connection.loop.call_later(milliseconds / 1000, self._idle_too_long)
 
     def waits(self) -> None:
-        """What is under way waits for something: the client need not, for what has been answered."""
+        """The running statement waits: send the client what has been answered so far."""
         self.output.send_due()
         self._slice_ends = 0
 
@@ -250,7 +250,7 @@ class Conversation:
         return session.settled and not self._skipping and not self._extended.portals
 
     def _step_ended(self) -> None:
-        """The client's node has answered for this session, so what `_ready` tells is told unasked."""
+        """The gateway has answered for this session, so what `_ready` tells is told unasked."""
         session = self.session
         if session.settings.changed:
             report_changes(self.output, session.settings, self._connection.own_transport)

@@ -1,4 +1,4 @@
-"""What comes to a client unasked, as fast as it reads: notifications between transactions, notices amid a statement."""
+"""Messages that a client gets unasked, as fast as it reads: notifications when it is idle, notices amid a statement."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.session.state import SessionState
 
 WRITES_AT_ONCE: Final = 8
-"""So many go before a ReadyForQuery: some thousand notifications, in ten milliseconds."""
+"""The most writes before a ReadyForQuery: some thousand notifications, in ten milliseconds."""
 
 
 class Delivery:
@@ -32,7 +32,7 @@ class Delivery:
         session.channels.receiver = self
 
     def wake(self) -> None:
-        """Something has come: told in the loop's next turn, with all else that comes meanwhile."""
+        """Something has come: the client is told in the loop's next pass, with all else that comes meanwhile."""
         if not self._due:
             self._due = True
             self._loop.call_soon(self.deliver)

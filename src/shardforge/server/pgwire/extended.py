@@ -32,7 +32,7 @@ from shardforge.sql.session.session import Session
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000
 PORTION_ROWS: Final = 1000
-"""So many rows of a cursor are in memory at a time, however many are asked for."""
+"""The most rows of a cursor that are in memory at a time, however many are asked for."""
 _COUNTED: Final = ("select", "insert", "update", "delete", "merge")
 """Kinds of statements whose tag says how many rows there were."""
 
@@ -95,7 +95,7 @@ class Portal:
         self.shape = shape
         """How its rows travel, if that is known."""
         self.cursor = cursor
-        """What gives its rows in portions: from the beginning if it is named, else once a portion is asked for."""
+        """The cursor over its rows: from the beginning if it is named, else once a portion is asked for."""
         self.ran = False
         """Whether it has run other than through its cursor."""
         self.tag = ""
@@ -114,7 +114,7 @@ class Extended:
     portals: dict[str, Portal] = field(default_factory=dict)
     """A named one counts only as long as the session has its cursor."""
     templates: dict[bytes, Template] = field(default_factory=dict)
-    """By what the Bind messages have in common (`frontend.split_bind`)."""
+    """The templates, by what the Bind messages have in common (`frontend.split_bind`)."""
 
     def parse(self, message: frontend.Parse) -> None:
         """Prepare a statement."""
@@ -181,7 +181,7 @@ class Extended:
         return True
 
     def _template(self, frame: bytes, given: int) -> Template:
-        """What the Binds of this form have in common now; `given`: how many parameters this one has."""
+        """The present template for the Binds of this form; `given`: how many parameters this one has."""
         session, form = self.session, frontend.read_bind_form(frame)
         named = prepared = self._statement(form.statement)
         decoders: list[Decoder] = []
@@ -211,7 +211,7 @@ class Extended:
         self.bind_now(body)
 
     def _cursor(self, name: str, portal: Portal, outcome: Outcome | None = None) -> Cursor:
-        """What gives a portal's rows in portions. `outcome`: it has run already."""
+        """The cursor that gives a portal's rows in portions. `outcome`: it has run already."""
         prepared = portal.prepared
         columns = () if prepared is None else prepared.columns or ()
         text = "" if prepared is None else prepared.text

@@ -32,7 +32,7 @@ class Flow:
         self._done = done
         self._waiting: asyncio.Future[Any] | None = None
         self._due: asyncio.Handle | None = None
-        """Its next step, in the loop's next turn."""
+        """Its next step, in the loop's next pass."""
         self._parked = False
         self._running = False
         self._finished = False

@@ -31,7 +31,7 @@ class Peers(Protocol):
     node: NodeId
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
-        """What another node answers, or a DatabaseError."""
+        """Call another node, and return its answer or a DatabaseError."""
         ...
 
     async def open_splice(

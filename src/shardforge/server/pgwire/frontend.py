@@ -1,4 +1,4 @@
-"""What a client sends: cutting the byte stream into messages, and reading their bodies. PURE.
+"""The messages that a client sends: cutting the byte stream into messages, and reading their bodies. PURE.
 
 A body that is not what its type says raises NetworkError 08P01; nothing is read past its end.
 Source: PostgreSQL 15, chapter 55.7.
@@ -28,7 +28,7 @@ MESSAGE_BYTES_MAX = 1 << 30
 STARTUP_BYTES_MAX = 10_000
 
 FRAME_BYTES_KEPT = 256
-"""What Binds with longer names, or more formats, have in common is not remembered."""
+"""The longest form of a Bind that is remembered: names and formats count."""
 _NULL = 0xFFFF_FFFF
 """The length of a parameter that is NULL."""
 
@@ -62,7 +62,7 @@ class MessageReader:
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        """What is held, as it came: a large message is put together once, when all of it is there."""
+        """The bytes held, as they came: a large message is put together once, when all of it is there."""
         self._held = 0
         self._needed = 0
         """Do not look at the pieces before they have so many bytes."""
@@ -83,7 +83,7 @@ class MessageReader:
         return self._first(data) if self.starting else self._cut(data)
 
     def resume(self) -> list[Message]:
-        """What waited behind a start-up packet, cut as typed messages."""
+        """The bytes that waited behind a start-up packet, cut as typed messages."""
         self.starting = False
         self._needed = 0
         return self.feed(b"")
@@ -129,7 +129,7 @@ class MessageReader:
         messages: list[Message] = []
         limit, total, start = self.body_bytes_max, len(data), 0
         copied: list[bytes] = []
-        """Of a COPY, whose messages are a stream: clients send one a row."""
+        """The data of a COPY, whose messages are a stream: clients send one a row."""
         while total - start >= 5:
             kind, length = data[start], _uint32(data, start + 1)
             if length < 4 or length > limit:
@@ -157,7 +157,7 @@ class MessageReader:
         return messages
 
     def take_rest(self) -> bytes:
-        """What was received and not cut into messages; somebody else goes on with the stream."""
+        """The bytes that were received and not cut into messages; somebody else goes on with the stream."""
         rest = b"".join([self._large, *self._pieces])
         self._large, self._pieces, self._held = b"", [], 0
         return rest
@@ -242,18 +242,18 @@ def read_parse(body: bytes) -> Parse:
 
 
 def parse_body(name: str, query: str, parameter_types: Sequence[int]) -> bytes:
-    """What `read_parse` reads."""
+    """The body of a Parse message, as `read_parse` reads it."""
     types = struct.pack(f"!H{len(parameter_types)}I", len(parameter_types), *parameter_types)
     return name.encode() + b"\0" + query.encode() + b"\0" + types
 
 
 class BindForm(NamedTuple):
-    """What Binds have in common that differ only in their parameters' values."""
+    """The common part of Binds that differ only in their parameters' values."""
 
     portal: str
     statement: str
     formats: tuple[int, ...]
-    """Of the parameters: 0 text, 1 binary."""
+    """The formats of the parameters: 0 text, 1 binary."""
     result_formats: tuple[int, ...]
 
 
@@ -290,7 +290,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
 
 
 def read_bind_form(frame: bytes) -> BindForm:
-    """What the first part of `split_bind` says."""
+    """The form in the first part of `split_bind`."""
     portal, offset = _string(frame, 0)
     statement, offset = _string(frame, offset)
     try:

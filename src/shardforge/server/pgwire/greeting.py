@@ -19,27 +19,27 @@ class Closed(Exception):  # noqa: N818  # not an error: the client has gone
 
 @dataclass(frozen=True, slots=True)
 class SavedSession:
-    """What is left of a session when its leader leads no more."""
+    """The state that is kept of a session when its leader leads no more."""
 
     settings: dict[str, str]
     journal: Journal
     """The statements that the client has prepared, and the messages that are to be replayed."""
     status: str = "I"
-    """Of the transaction, as the client knows it, unless that is replayed."""
+    """The status of the transaction, as the client knows it, unless that is replayed."""
     skipping: bool = False
     """Whether the client has been told an error, and everything up to its next Sync is skipped."""
     lost: bool = False
     """Whether something was under way that the client has not been told the end of."""
     draws: Sequence[Draw] = ()
     began_us: int = 0
-    """Of the transaction that is replayed (`Draws`)."""
+    """The start time of the transaction that is replayed (`Draws`)."""
     claim: Claim = field(default_factory=Claim)
-    """What the session had before that transaction, or else in the end."""
+    """The session's restorable state before that transaction, or else in the end."""
 
 
 @dataclass(slots=True)
 class Greeting:
-    """Who the client turned out to be."""
+    """The identity of a client that has logged in, and its session."""
 
     user: str
     database: str
@@ -50,6 +50,6 @@ class Greeting:
     attachment: Attachment | None = None
     """The way to the leader, where that is another node."""
     saved: SavedSession | None = None
-    """What the session goes on with that the client had here before, if it had one."""
+    """The state of the client's earlier session on this connection, if it had one."""
     ticket: bytes = b""
-    """What shows the next leader that the client has proved its password, if it had to."""
+    """The ticket that shows the next leader that the client has proved its password, if it had to."""

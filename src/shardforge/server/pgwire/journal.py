@@ -1,6 +1,6 @@
-"""What a client has sent in its present transaction, and what it has been told: all that a replay needs. PURE.
+"""The messages of a client's present transaction, and their answers: all that a replay needs. PURE.
 
-When the leader is lost, the transaction is lost with it. The client's node then sends the same messages to the next
+When the leader is lost, the transaction is lost with it. The gateway then sends the same messages to the next
 leader, and compares the answers with those that the client has. If they are the same, the client cannot tell the new
 transaction from the old one, and goes on. If they differ, the client is told that its transaction has failed.
 
@@ -17,7 +17,7 @@ from shardforge.server.pgwire.frontend import Message
 BYTES_MAX: Final = 1 << 20
 """A transaction whose messages and answers are larger is not replayed."""
 MESSAGE_BYTES: Final = 128
-"""What a message takes in memory beside its body."""
+"""The memory that a message takes beside its body."""
 REPLAYS_MAX: Final = 6
 
 _ENDING: Final = frozenset(b"QSF")
@@ -29,7 +29,7 @@ _OF_THE_MOMENT: Final = ("08", "40", "53", "55P03", "57", "58", "72", "XX")
 
 
 class Debt(NamedTuple):
-    """What the client waited for when its leader was lost."""
+    """The answers that the client waited for when its leader was lost."""
 
     readies: int
     """How many times ReadyForQuery."""
@@ -38,11 +38,11 @@ class Debt(NamedTuple):
     failed: bool
     """Whether it has been told an error since the last ReadyForQuery."""
     status: str
-    """Of its transaction."""
+    """The status of the client's transaction."""
     messages: int
     """How many it had sent."""
     statements: dict[bytes, bytes]
-    """Those that it has prepared."""
+    """The statements that the client has prepared."""
 
 
 class Journal:
@@ -51,9 +51,9 @@ class Journal:
     def __init__(self, statements: dict[bytes, bytes], status: str = "I", *, skipping: bool = False) -> None:
         """`status` and `skipping`: where the client is, if that is amid a transaction of which nothing is kept."""
         self.statements = statements
-        """What the client has prepared: by name, the Parse messages."""
+        """The client's prepared statements: by name, the Parse messages."""
         self._before: dict[bytes, bytes | None] = {}
-        """What was prepared under the names that the transaction has changed."""
+        """The earlier statements under the names that the transaction has changed."""
         self.messages: deque[Message] = deque()
         self._count = 0
         """Messages of the transaction, kept or not."""
@@ -63,9 +63,9 @@ class Journal:
         """After how many messages of the client each ReadyForQuery is due that has yet to come."""
         self._told: list[bytes | memoryview] = []
         self._earlier = 0
-        """So many bytes of the answers to an earlier transaction have yet to be written."""
+        """The number of bytes that have yet to be written of the answers to an earlier transaction."""
         self._expected = memoryview(b"")
-        """What the client was told, and the replay has not brought yet."""
+        """The answers that the client was told, and the replay has not brought yet."""
         self._message_bytes = self._told_bytes = 0
         self._replays = 0
         self.whole = status == "I" and not skipping
@@ -79,7 +79,7 @@ class Journal:
         self.failed = skipping
         self.status = status
         self.debt: Debt | None = None
-        """Of the first loss, as long as the replay has not brought all that the client was told."""
+        """The debt of the first loss, as long as the replay has not brought all that the client was told."""
 
     @property
     def answered(self) -> bool:
@@ -204,7 +204,7 @@ class Journal:
     # ---- when the leader is lost -----------------------------------------------------------------
 
     def owed(self, status: str) -> Debt:
-        """What the client waits for. `status`: of its transaction, unless this was a replay."""
+        """The answers that the client waits for. `status`: of its transaction, unless this was a replay."""
         return self.debt or Debt(len(self._ends), self.midway, self.failed, status, self._count, dict(self.statements))
 
     def replay(self, debt: Debt) -> int:

@@ -1,4 +1,4 @@
-"""What a connection is about to send: messages collected until there is a reason to write them.
+"""The output of a connection: messages are collected until there is a reason to write them.
 
 A Sync, a Flush, an error or a notice makes all that came before it *due*. What is due is written when the client's
 messages are answered, or have to wait; the rest only with it, or when it has grown large, as PostgreSQL does.
@@ -48,7 +48,7 @@ class Output:
         self._pieces: list[bytes] = []
         self._size = 0
         self._due = 0
-        """So many of the pieces are due."""
+        """The number of pieces that are due."""
         self._ended = False
         self._amid = False
         """Whether a part of a message has been written."""
@@ -96,7 +96,7 @@ class Output:
         return True
 
     def discard(self) -> None:
-        """What is queued is never written."""
+        """Drop the queued output without writing it."""
         self._pieces, self._size, self._due = [], 0, 0
 
     def send_due(self) -> None:

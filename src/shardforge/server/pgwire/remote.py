@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.greeting import Greeting
 
 AHEAD_BYTES_MAX: Final = 1 << 16
-"""A message that is larger is not looked into before its turn."""
+"""A message that is larger is not looked into before it is answered."""
 TEXT_BYTES_MAX: Final = 1 << 15
 """A longer statement is read by the leader alone. Most have many rows of VALUES, which would run there anyway."""
 PASSED_AT_ONCE: Final = 1000
@@ -355,7 +355,7 @@ class RemoteConversation(Conversation):
             self._pass(DESCRIBE, UNNAMED_PORTAL)
 
     async def _inform(self, kind: int, body: bytes) -> bool:
-        """Bring this node and the leader to know the same; whether the leader has to describe the portal anew."""
+        """Bring this node and the leader to know the same; whether the leader has to describe the portal again."""
         describes = False
         if self._remote.behind or self._remote.is_old:
             await self._remote.catch_up()

@@ -19,7 +19,7 @@ _SEARCHED_BYTES_MAX: Final = 1 << 16
 
 
 class RemoteStatements:
-    """Those of one client, while it has one leader."""
+    """The prepared statements of one client, while it has one leader."""
 
     def __init__(self, upstream: Upstream, prepared: dict[str, Prepared], known: dict[bytes, bytes]) -> None:
         """`prepared` is the session's; `known` has what the client was told that it has prepared, at any time."""
@@ -27,9 +27,9 @@ class RemoteStatements:
         self._prepared = prepared
         self._known = known
         self.here = dict(known)
-        """Those that this node has: by name, their Parse messages."""
+        """The statements that this node has: by name, their Parse messages."""
         self.there: dict[bytes, bytes] = {}
-        """Those that the leader has."""
+        """The statements that the leader has."""
         self._unsure: list[bytes] = []
         """Names whose Parse or Close an error may have prevented."""
         self._sent: set[bytes] = set()

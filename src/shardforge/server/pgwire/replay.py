@@ -1,4 +1,4 @@
-"""What becomes of a client's transaction when its leader is lost: it is replayed, or the client is told that it failed.
+"""The fate of a client's transaction when its leader is lost: it is replayed, or the client is told that it failed.
 
 `journal` has the rules of a replay. Here it is found out what the lost leader may have committed, and what the client's
 next session begins with.
@@ -29,7 +29,7 @@ class Granted(NamedTuple):
     alone: bool
     """Whether there was no other one since the last ReadyForQuery."""
     rest: bytes | None
-    """What the client has yet to be told before ReadyForQuery if the commit happens; None: only the leader knows."""
+    """The answers that are still due before ReadyForQuery if the commit happens; None: only the leader knows."""
 
 
 async def settle(session: RemoteSession, journal: Journal, output: Output, granted: Granted | None) -> bool:
@@ -56,7 +56,7 @@ async def settle(session: RemoteSession, journal: Journal, output: Output, grant
 
 
 def claimed(session: RemoteSession, journal: Journal) -> Claim:
-    """What the next session begins with: what this one had before the transaction.
+    """The claim of the next session: what this one had before the transaction.
 
     Raises DatabaseError where the transaction has taken or released a lock of the session: a replay could not show
     that nobody else has had it meanwhile.
@@ -69,7 +69,7 @@ def claimed(session: RemoteSession, journal: Journal) -> Claim:
 
 
 async def replayed(session: RemoteSession, journal: Journal, debt: Debt) -> SavedSession | None:
-    """What the next session begins with if the transaction is replayed; None: it cannot be."""
+    """The state that the next session begins with if the transaction is replayed; None: it cannot be."""
     began_us = session.transaction_us if debt.status != "I" or journal.status != "I" else 0
     number = journal.replay(debt)
     if not number:

@@ -34,7 +34,7 @@ _ROUTINES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "57014": (("", "ProcessInterrupts"),),
     "57P01": (("", "ProcessInterrupts"),),
 }
-"""By SQLSTATE: how the message begins, and the routine."""
+"""The beginning of the message and the routine, by SQLSTATE."""
 
 
 _RAISE: Final = ("pl_exec.c", "3891", "exec_stmt_raise")

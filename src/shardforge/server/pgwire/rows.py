@@ -25,18 +25,18 @@ class Shape:
         self.description = description
         """The RowDescription message."""
         self.version = version
-        """Of the settings that it depends on."""
+        """The version of the settings that it depends on."""
 
 
 class Shapes:
-    """Those of one session, remembered until a setting that they depend on changes."""
+    """The row shapes of one session, remembered until a setting that they depend on changes."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._version = -1
         self._encoders: dict[tuple[int, int], Encoder] = {}
         self._shapes: dict[tuple[int, Sequence[int]], Shape] = {}
-        """By the identity of the columns, which a shape keeps alive."""
+        """The shapes, by the identity of the columns, which a shape keeps alive."""
 
     def of(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> Shape:
         """The shape of rows of `columns`."""

@@ -45,13 +45,13 @@ class ScramExchange:
         self._binding = binding
         self._binds = False
         self._bound = b""
-        """What the client has to repeat of its first message, and of the channel."""
+        """The bytes that the client has to repeat of its first message, and of the channel."""
         self._nonce = ""
         self._messages = ""
 
     @property
     def mechanisms(self) -> list[str]:
-        """What is offered, the best first."""
+        """The mechanisms that are offered, the best first."""
         return [MECHANISM_PLUS, MECHANISM] if self._binding else [MECHANISM]
 
     def choose(self, mechanism: str) -> None:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _CONNECTION_OPTIONS = {"user", "database", "options", "replication"}
 PASSWORD_MESSAGE = ord("p")
 SECRET_BYTES = 4
-"""Of a cancel key in protocol 3.0."""
+"""The length of a cancel key in protocol 3.0."""
 LONG_SECRET_BYTES = 32
 
 

@@ -30,7 +30,7 @@ class StatementTimer:
             self._timer = self._loop.call_at(self._begun + milliseconds / 1000, self._interrupt, reason)
 
     def stop(self, *, goes_on: bool = False) -> None:
-        """It has ended. `goes_on`: the next message belongs to the same statement."""
+        """The statement has ended. `goes_on`: the next message belongs to the same statement."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,6 +1,6 @@
 """A client's connection to the node that leads, seen from the node that the client is connected to.
 
-What the leader says to the client is passed on as it comes, in part where a message is large. Asides are taken out, and
+The leader's answers are passed on as they come, in part where a message is large. Control messages are taken out, and
 so are answers to what the client has not asked for. Steps of transactions go as calls between the nodes.
 """
 
@@ -46,9 +46,9 @@ _HEADER: Final = 5
 _READY, _ERROR, _AUTHENTICATION = b"ZER"
 _PARSE, _CLOSE = b"PC"
 _UNANSWERED, _ENDED = "08006", "57P01"
-"""What a call that nobody answers ends with, and one of a session that has ended."""
+"""The SQLSTATEs of a call that nobody answers, and of a call for a session that has ended."""
 _FOLLOWED: Final = b"PBDECd"
-"""Messages of a client that others follow. They leave together, at the end of the turn at the latest."""
+"""Messages of a client that others follow. They leave together, at the end of the loop's pass at the latest."""
 _COMPLETED: Final = b"123"
 """ParseComplete, BindComplete, CloseComplete."""
 _READ_HERE: Final = frozenset((NEWS, TICKET, PERMIT, IGNORED, FORGOTTEN, _READY, _ERROR, _AUTHENTICATION, *_COMPLETED))
@@ -57,7 +57,7 @@ _SILENT: Final = (0, 12)
 
 
 class Hearer(Protocol):
-    """Who hears the leader, once the client is logged in."""
+    """The receiver of the leader's messages, once the client is logged in."""
 
     def relay(self, data: bytes) -> None:
         """Answers for the client."""
@@ -128,18 +128,18 @@ class Upstream(asyncio.Protocol):
         self._unwritten_bytes = 0
         self._rest = b""
         self._left = 0
-        """So much of a message that was begun is still to be passed on."""
+        """The number of bytes that are still to be passed on of a message that was begun."""
         self._expected: deque[tuple[int, bytes, bool] | None] = deque()
         """Messages whose completions are to come, and whether these are for this node only; None: a batch ends."""
         self._told: asyncio.Future[bytes] | None = None
         self._asked: asyncio.Future[bytes] | None = None
         self._turn = ""
-        """Whose turn it is at the beginning; empty: not known yet."""
+        """The side that speaks next during the login; empty: not known yet."""
         self._waiter: asyncio.Future[None] | None = None
 
     @property
     def replays(self) -> bool:
-        """Whether the leader knows all asides: one of an earlier version commits without a permit."""
+        """Whether the leader knows all control messages: one of an earlier version commits without a permit."""
         return self.news is not None and self.news.permits
 
     @property

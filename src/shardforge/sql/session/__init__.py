@@ -1,9 +1,18 @@
-"""One client's session. `Session` (`session.py`) decides in which transaction a statement runs, and what becomes of it.
+"""This package runs the statements of one client in their transactions.
 
-running              statements (text to a plan)  prepared  lifting, lifted (plans without literals)  outcome
-not queries          utility  settings, parameters, tuning  explain  cursors  prepared_sql  savepoint
-data in and out      copying  copy_format, copy_binary, copy_options  changefeed
-between sessions     channels (LISTEN, NOTIFY)  advisory (locks)  lock_view
-the past             as_of  past  older_snapshot
-shared by sessions   instance  serving term (made anew when a node begins to serve)
+A protocol makes a `Session` (`session.py`) on the node's `Instance` (`instance.py`), which all sessions share. It calls
+`prepare`, then `run_now` or `run`, then `finish_implicit`, or `fail` after an error, and `close` when the client is
+gone. `execute` runs one text from beginning to end.
+
+A session has three layers, and a module takes the lowest that it needs, or plain arguments. `Process` (`process.py`) is
+the part that other sessions see. `SessionState` (`state.py`) adds the catalog view, the contexts and the open
+transaction. `Session` adds running, commit and rollback. A command calls back into it only through `Runner`.
+
+Invariants: one task at a time uses a session. After an error and `fail`, it is idle and its transaction holds nothing,
+or it is in a failed block. Inside this package only `commands.dispatch`, `scripts` and `restorable` import `Session`.
+
+    sub-packages       plan_cache  commands  transaction  settings  copy  info
+    results            outcome  cursors
+    between sessions   channels (LISTEN, NOTIFY)  advisory (locks)
+    failover           restorable  claims  catalog_copies
 """

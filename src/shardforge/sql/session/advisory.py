@@ -1,9 +1,9 @@
 """Advisory locks: locks on numbers, that a session holds until it gives them back, or its transaction until it ends.
 
-They are a lock table of the serving term whose holders are sessions, so that what a session holds never stands in its
+They are a lock table of the leader term whose holders are sessions, so that what a session holds never stands in its
 own way, whoever of the two holds it. A session's locks are counted, and survive rollbacks; a transaction's are not, and
 those taken since a savepoint are rolled back with it. Waiting is that of row locks: one graph finds deadlocks over both
-and tables. A lock is granted under the lease of the leading node, so that no younger serving term has granted it
+and tables. A lock is granted under the lease of the leading node, so that no younger leader term has granted it
 before. A session that goes on at the next leader claims its locks there (`claims`).
 
 Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
@@ -26,15 +26,15 @@ from shardforge.sql.session.state import SessionState
 from shardforge.txn.locks import LockStrength, LockTable
 
 LOCKS_MAX: Final = 1_000_000
-"""Numbers locked in a serving term."""
+"""The most numbers that may be locked in a leader term."""
 FORFEIT_PAUSE_SECONDS: Final = 0.5
 
 _STRENGTHS: Final = {True: LockStrength.SHARE, False: LockStrength.UPDATE}
-"""By whether it is shared."""
+"""The strength of a lock, by whether it is shared."""
 
 
 class Tag(NamedTuple):
-    """What is locked, as pg_locks has it."""
+    """The identity of a lock, as pg_locks has it."""
 
     database: int
     classid: int
@@ -63,7 +63,7 @@ class SessionLocks:
         self._number = TxnId(-session.process_id)
         self._held = session.advisory_holds
         self.transactional: list[tuple[bytes, bool]] = []
-        """What the transaction holds, as (key, shared), in the order in which it was taken."""
+        """The transaction's locks, as (key, shared), in the order in which it was taken."""
         self.journal: list[tuple[bytes, bool, int]] = []
         """How the session's own counts have changed in this transaction, as (key, shared, by how much)."""
 
@@ -75,7 +75,7 @@ class SessionLocks:
         return Tag(self._session.catalog.database.id, *number).packed()
 
     def counted(self, limit: int) -> tuple[tuple[bytes, int, int], ...]:
-        """So many of the session's locks at most: the key, how often it is held exclusively, and how often shared."""
+        """Up to `limit` of the session's locks: the key, how often it is held exclusively, and how often shared."""
         counts = ((key, holds.counts[False], holds.counts[True]) for key, holds in self._held.items())
         return tuple(islice((lock for lock in counts if lock[1] or lock[2]), limit))
 
@@ -109,14 +109,14 @@ class SessionLocks:
                 self._number,
             )
         except BaseException:
-            # Granted in the same turn in which the wait was given up: nobody else would release it.
+            # Granted in the same pass of the loop in which the wait was given up: nobody else would release it.
             self._set_back(key, before)
             raise
         self._note(key, shared=shared, transactional=transactional)
         await session.instance.store.coordinator.wait_serving()
 
     def restore(self, locks: Iterable[tuple[bytes, int, int]]) -> None:
-        """Take what `counted` gave in an earlier serving term, but for what another session has claimed."""
+        """Take what `counted` gave in an earlier leader term, but for what another session has claimed."""
         for key, exclusive, shared in locks:
             if self._table.acquire(key, self._number, _STRENGTHS[not exclusive]):
                 self._note(key, shared=False, transactional=False)

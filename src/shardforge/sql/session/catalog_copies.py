@@ -21,11 +21,11 @@ async def _nobody(node: NodeId, term: int, position: int) -> None:
 
 
 class Copies:
-    """Those of one leadership's catalog."""
+    """The copies of one leader term's catalog."""
 
     def __init__(self) -> None:
         self.tell: Callable[[NodeId, int, int], Awaitable[None]] = _nobody
-        """Tells a node that a leadership's catalog has reached a position. Raises DatabaseError."""
+        """Tells a node that a leader term's catalog has reached a position. Raises DatabaseError."""
         self._sessions: dict[NodeId, dict[object, Callable[[], None]]] = {}
 
     def __bool__(self) -> bool:
@@ -36,7 +36,7 @@ class Copies:
         self._sessions.setdefault(node, {})[session] = hang_up
 
     def remove(self, node: NodeId, session: object) -> None:
-        """It does not any more."""
+        """A node no longer runs statements of a session."""
         sessions = self._sessions.get(node, {})
         sessions.pop(session, None)
         if not sessions:

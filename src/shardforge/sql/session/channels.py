@@ -1,6 +1,6 @@
 """LISTEN and NOTIFY: who listens to what, what transactions are about to send, and what sessions are still to be told.
 
-All of it is in the memory of the serving term: a listener whose node fails loses its connection, and listens again.
+All of it is in the memory of the leader term: a listener whose node fails loses its connection, and listens again.
 What a transaction sends goes out once it is committed for good, in the order in which commits are answered; what it
 listens to counts from then on. Each session has an inbox, which its connection empties between transactions (`delivery`
 of the protocol). Nobody waits for a listener: one whose inbox is full is ended.
@@ -19,17 +19,17 @@ from shardforge.errors import QueryError, unsupported
 PAYLOAD_BYTES_MAX: Final = 7999
 CHANNEL_BYTES_MAX: Final = 63
 CHANNELS_MAX: Final = 10_000
-"""That a session listens to, and as many changes of that in a transaction."""
+"""The most channels that a session listens to, and the most changes of them in a transaction."""
 SENT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of a transaction's notifications."""
+"""The largest size of a transaction's notifications."""
 INBOX_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Of notifications that a session has not been told of: room for the largest transaction, and as much again."""
+"""The size of a session's inbox: room for the largest transaction's notifications, and as much again."""
 _OVERHEAD_BYTES: Final = 64
-"""What a notification costs beside its texts."""
+"""The cost of a notification beside its texts."""
 
 
 class Notification(NamedTuple):
-    """What a listener is told: the sender, the channel, and a text."""
+    """A message to listeners: the sender, the channel, and a text."""
 
     process_id: int
     channel: str
@@ -48,7 +48,7 @@ class Sent:
         self.notifications: dict[Notification, None] = {}
         self.bytes = 0
         self.bytes_of: defaultdict[str, int] = defaultdict(int)
-        """By channel."""
+        """The size of the notifications, by channel."""
 
     def add(self, notification: Notification) -> None:
         """Raises: 54000 for more than a transaction may send."""
@@ -73,11 +73,11 @@ class Sent:
 
 
 class _Unread(NamedTuple):
-    """What a listener is still to be told of one transaction. All listeners share the notifications."""
+    """The notifications of one transaction that a listener has not read. All listeners share them."""
 
     rest: Iterator[Notification]
     bytes_of: dict[str, int]
-    """By channel, for those that it listens to; never empty."""
+    """Their size by channel, for the channels that it listens to; never empty."""
 
 
 class Receiver(Protocol):
@@ -93,7 +93,7 @@ class Receiver(Protocol):
 
 
 class Channels:
-    """The listeners of a serving term."""
+    """The listeners of a leader term."""
 
     def __init__(self) -> None:
         self._listeners: dict[tuple[str, str], dict[SessionChannels, None]] = {}
@@ -103,7 +103,7 @@ class Channels:
         self._listeners.setdefault((database, channel), {})[listener] = None
 
     def remove(self, listener: SessionChannels, database: str, channel: str) -> None:
-        """It does not any more."""
+        """A session no longer listens to a channel."""
         listeners = self._listeners[database, channel]
         del listeners[listener]
         if not listeners:
@@ -125,7 +125,7 @@ class Channels:
 
 
 class SessionChannels:
-    """What one session listens to, what its transaction changes and sends, and what it is to be told."""
+    """One session's channels, its inbox, and the changes and notifications of its transaction."""
 
     def __init__(self, channels: Channels, database: str, process_id: int, begin: Callable[[str], None]) -> None:
         """`begin` opens a transaction for the command that it is given, or refuses the command."""
@@ -168,7 +168,7 @@ class SessionChannels:
         self._change(channel, on=True)
 
     def unlisten(self, channel: str = "") -> None:
-        """Not any more; "": of no channel."""
+        """Stop listening to a channel, from the commit on; "": to all."""
         if self.listening or self._changes:
             self._begin("UNLISTEN")
             self._change(channel, on=False)

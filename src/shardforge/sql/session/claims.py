@@ -1,6 +1,6 @@
-"""What sessions of an earlier serving term may claim in this one: their advisory locks and their temporary tables.
+"""The advisory locks and temporary tables that sessions of an earlier leader term may claim in this one.
 
-A serving term begins with a *roll call*. Each node answers when its sessions have made their claims. No advisory lock
+A leader term begins with a *roll call*. Each node answers when its sessions have made their claims. No advisory lock
 is granted before all have answered or a second has passed, and none can be claimed once one has been granted.
 
 Invariant: a session that gets its advisory locks back has held them without a break. A leader stores a record in the
@@ -28,26 +28,26 @@ from shardforge.txn.internal import transact
 ROLL_CALL_SECONDS: Final = 1.0
 """How long advisory locks wait for a node that does not answer."""
 FORFEITS_MAX: Final = 1000
-"""After so many in one serving term, none of its sessions can claim locks."""
+"""After so many in one leader term, none of its sessions can claim locks."""
 
 log = logging.getLogger("shardforge.catalog")
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The last serving term that has granted advisory locks, and its sessions that have lost theirs."""
+    """The last leader term that has granted advisory locks, and its sessions that have lost theirs."""
 
     term: int = 0
     forfeits: tuple[int, ...] = ()
 
 
 class Claims:
-    """Those of one serving term. Made by `open`; any other expects none, and stores nothing."""
+    """The claims of one leader term. Made by `open`; any other expects none, and stores nothing."""
 
     def __init__(self, coordinator: Coordinator | None = None, term: int = 0) -> None:
         self._coordinator = coordinator
         self._term = term
         self._earlier: Record | None = None
-        """What the earlier serving terms have left; None: locks can be claimed no more."""
+        """The record that earlier leader terms have left; None: locks can be claimed no more."""
         self._record = Record(term)
         self._stored: Record | None = None
         self._called = asyncio.Event()
@@ -56,15 +56,15 @@ class Claims:
         self.grants = True
         """Whether advisory locks may be granted."""
         self.ended = False
-        """Whether the serving term is ending: what its sessions have, they take along."""
+        """Whether the leader term is ending: what its sessions have, they take along."""
         self.orphans: dict[int, tuple[str, Schema]] = {}
-        """The temporary schemas of earlier serving terms that no session has claimed, by oid, with their databases."""
+        """The temporary schemas of earlier leader terms that no session has claimed, by oid, with their databases."""
         self.numbers: set[int] = set()
-        """Of the sessions that made those. No new session gets one."""
+        """The numbers of the sessions that made those schemas. No new session gets one."""
 
     @classmethod
     async def open(cls, catalog: CatalogStore, *, expected: bool) -> Claims:
-        """Those of a serving term that has no sessions yet. `expected`: sessions of an earlier one may be alive."""
+        """The claims of a leader term that has no sessions yet. `expected`: sessions of an earlier one may be alive."""
         claims = cls(catalog.coordinator, catalog.term)
         for database in catalog.databases():
             for schema in catalog.current(database.name).schemas():
@@ -98,7 +98,7 @@ class Claims:
     # ---- advisory locks --------------------------------------------------------------------------
 
     def admits(self, term: int, process_id: int) -> bool:
-        """Whether nobody can have been granted the locks that a session had in a serving term."""
+        """Whether nobody can have been granted the locks that a session had in a leader term."""
         earlier = self._earlier
         if earlier is None or term < earlier.term:
             return False

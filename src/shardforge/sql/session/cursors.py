@@ -82,7 +82,7 @@ class Cursor:
         self._source = source
         self._rows: list[Row] = Pile()
         self._passed = 0
-        """So many rows came before `_rows`, and are not kept."""
+        """The number of rows that came before `_rows`, and are not kept."""
         self._position = 0
         self._failed = False
 

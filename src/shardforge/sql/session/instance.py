@@ -1,4 +1,4 @@
-"""What all sessions of a node share: the store, the catalog, cached plans, and who is connected."""
+"""The state that all sessions of a node share: the store, the catalog, cached plans, and the list of sessions."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SHARED_TEXT_MAX: Final = 1 << 20
 class PlanCache:
     """Prepared statements by text, types, catalog version and settings; the least recently used goes first.
 
-    What is known of templates (see `lifting`) is kept beside them, under the same limit; 0: nothing is kept.
+    The forms of templates (see `parameterize`) are kept beside them, under the same limit; 0: nothing is kept.
     """
 
     def __init__(self, size_max: int) -> None:
@@ -75,7 +75,7 @@ class PlanCache:
             self._plans.popitem(last=False)
 
     def form(self, key: PlanKey) -> Form | None:
-        """What is known of a template, now the most recently used."""
+        """The cached form of a template, now the most recently used."""
         found = self._forms.get(key)
         if found is not None:
             self._forms.move_to_end(key)
@@ -109,15 +109,15 @@ class Instance:
     sessions: dict[int, Process] = field(default_factory=dict)
     channels: Channels = field(default_factory=Channels)
     bodies: Bodies = field(default_factory=Bodies)
-    """Of functions and procedures, compiled."""
+    """The compiled bodies of functions and procedures."""
     usage: Usage = field(default_factory=Usage)
-    """What was done with tables and indexes."""
+    """The usage counters of tables and indexes."""
     remembered: int = 0
     """How many entries about relations were left when `leftovers` were last removed."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that need more memory than they may have."""
     advisory: LockTable = field(default_factory=lambda: LockTable(in_turn=True))
-    """Of sessions, by `advisory.Tag`."""
+    """The advisory locks of sessions, by `advisory.Tag`."""
     set_log_level: Callable[[str], None] = lambda level: None
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
@@ -131,19 +131,19 @@ class Instance:
     """The store, where it reads at closed timestamps beside another node that serves."""
     next_process_id: int = 1
     columnar: ColumnarQueries | None = None
-    """Who answers large queries."""
+    """The engine that answers large queries."""
     workers: Workers | None = None
-    """Who does bulk work."""
+    """The worker processes for bulk work."""
     copies: Copies = field(default_factory=Copies)
-    """Of the catalog, on other nodes."""
+    """The copies of the catalog on other nodes."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
-    """Who waits for a session to end."""
+    """The futures of those who wait for a session to end."""
     announcements: set[asyncio.Task[None]] = field(default_factory=set)
-    """Those nodes are being told that the catalog has changed."""
+    """The tasks that tell other nodes that the catalog has changed."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
-    """What is done for sessions that have ended."""
+    """The tasks that clean up after sessions that have ended."""
     claims: Claims = field(default_factory=Claims)
-    """Of sessions that an earlier serving term held."""
+    """The claims of sessions that an earlier leader term held."""
 
     @property
     def reads_past(self) -> bool:

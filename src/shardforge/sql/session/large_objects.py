@@ -49,7 +49,7 @@ class _Opened:
     oid: int
     writes: bool
     snapshot: Timestamp
-    """What it reads; 0: what the statement sees."""
+    """The snapshot that it reads; 0: the statement's."""
     position: int = 0
 
 
@@ -66,7 +66,7 @@ class LargeObjects:
 
     @property
     def _access(self) -> Access | None:
-        """What limits the user; None: nothing does."""
+        """The limits of the user; None: there are none."""
         session = self._session
         return None if session.settings.show("lo_compat_privileges") == "on" else session.access
 

@@ -1,4 +1,4 @@
-"""What a node remembers of tables, indexes and sequences that are gone: dropped, or made and rolled back.
+"""A node's entries about tables, indexes and sequences that are gone: dropped, or made and rolled back.
 
 An application may make a temporary table for each request. So the entries of those that are gone are removed whenever
 all entries have doubled, which costs each of them a constant.
@@ -21,7 +21,7 @@ SPARE: Final = 2_000
 
 
 def forget_leftovers(instance: Instance) -> None:
-    """Remove them, if it is time. It breathes."""
+    """Remove the entries, if it is time. It yields."""
     catalog = instance.catalog
     memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, *catalog.sequences.memories()]
     if sum(map(len, memories)) < 2 * instance.remembered + SPARE:

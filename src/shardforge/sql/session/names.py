@@ -1,4 +1,4 @@
-"""What names are looked up in, and what the current user may do there."""
+"""The scope in which names are looked up, and the current user's rights there."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Names:
         self.path = path
         """search_path as it is searched."""
         self.access = access
-        """What limits the user; None: nothing does."""
+        """The limits of the user; None: there are none."""
         self.temporary = temporary
         """Whether the session has temporary objects."""
 
@@ -45,7 +45,7 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     schema once it has one."""
     access = access_of(catalog, settings.acting_role(catalog))
     names = (settings.user if name == "$user" else name for name in names_in(settings.search_path))
-    if is_long(settings.search_path):  # a look for a name goes through the whole path in one turn
+    if is_long(settings.search_path):  # a look for a name goes through the whole path without a yield
         path = list(dict.fromkeys(name for name in names if name in _BUILT_IN or catalog.schema_by_name(name)))
     else:
         path = list(names)

@@ -1,4 +1,4 @@
-"""What running a statement gives: rows to send, a command tag, or a COPY stream."""
+"""The outcome of a statement: rows to send, a command tag, or a COPY stream."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What a session has beside its settings and its transaction, and takes along when another node leads.
+"""The session state, beside settings and the transaction, that is restored when another node leads.
 
-The client's node is told whenever it changes, and names it to the next leader (`claims`).
+The gateway is told whenever it changes, and names it to the next leader (`claims`).
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
 
 COUNT_MAX: Final = 256
-"""Of statements, and of advisory locks: each change sends them all. A session with more ends with its leader."""
+"""The most statements, and advisory locks: each change sends them all. A session with more ends with its leader."""
 TEXT_MAX: Final = 1 << 18
 """Characters of all statements."""
 
 
 class Restorable(msgspec.Struct, frozen=True, array_like=True):
-    """One session's."""
+    """The restorable state of one session."""
 
     statements: tuple[tuple[str, tuple[int, ...]], ...] = ()
-    """Those of PREPARE: its text, and the types of the parameters."""
+    """The statements of PREPARE: the text and the parameter types of each."""
     locks: tuple[tuple[bytes, int, int], ...] = ()
     """Advisory locks of the session: the key, how often it is held exclusively, and how often shared."""
     schema: int = 0
@@ -45,7 +45,7 @@ NOTHING: Final = Restorable()
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """Belongings, and where the session had them last."""
+    """A session's restorable state, and where the session had it last."""
 
     restorable: Restorable = NOTHING
     term: int = 0
@@ -66,7 +66,7 @@ def restorable_of(session: Session, *, committed: bool = False) -> Restorable | 
 
 
 def restore(session: Session, claim: Claim) -> None:
-    """Give a new session what can be given of a claim. The client's node sees what is missing, and ends it then."""
+    """Give a new session what can be given of a claim. The gateway sees what is missing, and ends it then."""
     if claim.restorable.locks and session.instance.claims.admits(claim.term, claim.process_id):
         session.advisory.restore(claim.restorable.locks)
     with suppress(QueryError):  # a table that a statement names may be gone

@@ -1,4 +1,4 @@
-"""Scripts: the statements of one text, each prepared when its turn comes, as those before may change what it means."""
+"""Scripts: the statements of one text, each prepared just before it runs, as those before may change what it means."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Script(list[Statement]):
 
 
 async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
-    """The statements of a script, each prepared when its turn comes."""
+    """The statements of a script, each prepared just before it runs."""
     single = session.cached(text)
     if single is not None:
         yield single

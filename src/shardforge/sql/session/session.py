@@ -69,7 +69,7 @@ class Session(SessionState):
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
-        """What catalog tables make their rows from."""
+        """The context from which catalog tables make their rows."""
         return Introspection(self, self.large_objects)
 
     # ------------------------------------------------------------ preparing
@@ -327,7 +327,7 @@ class Session(SessionState):
             count = await executable.one_row.change(context, params)
             if count is not None:
                 return Outcome(FEW_ROWS[prepared.kind][count])
-        running = executable.run(context, params)  # one row's changes may be on no stack that breathes: `is_brief`
+        running = executable.run(context, params)  # one row's changes may be on no preemptible stack: `is_brief`
         changed = await (running if executable.one_row is None else preemptible(running))
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
 

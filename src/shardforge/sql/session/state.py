@@ -113,18 +113,18 @@ class SessionState(Process):
 
     @property
     def access(self) -> Access | None:
-        """What limits the current user; None: nothing does."""
+        """The limits of the current user; None: there are none."""
         return self.names().access
 
     def names(self) -> Names:
-        """What names are looked up in now; the same object as long as that is the same."""
+        """The present scope of names; the same object as long as the scope is the same."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
             known = self._known_names = names_of(catalog, self.settings, self.leader_process_id)
         return known
 
     def where(self) -> tuple[object, ...]:
-        """What the meaning of a text depends on, for the keys of cached plans."""
+        """The state that the meaning of a text depends on, for the keys of cached plans."""
         return (self.database, self.search_path, self.catalog.version, self.settings.binding)
 
     def is_fresh(self, prepared: Prepared) -> bool:
@@ -163,7 +163,7 @@ class SessionState(Process):
         self.notices.append((severity, QueryError(message, sqlstate, **fields)))
 
     def context(self, names: Names | None = None) -> ExecContext:
-        """What a statement runs with; made once a session and brought up to date for each statement."""
+        """The context that a statement runs with. It is made once, and brought up to date for each statement."""
         context = self._context
         if context is None:
             evaluation = EvalContext(
@@ -188,7 +188,7 @@ class SessionState(Process):
         return context
 
     def context_for(self, prepared: Prepared) -> ExecContext:
-        """What this statement runs with. Raises: 42501 unless the current user may run it."""
+        """The context that this statement runs with. Raises: 42501 unless the current user may run it."""
         names = self.names()
         if names.access is not None:
             names.access.check(prepared.needs)

@@ -1,6 +1,6 @@
 """A session's temporary objects: they are in a schema of its own, and go with it.
 
-Sessions do not wait for that: whoever has left is gone at once. What the sessions of an earlier serving term have left
+Sessions do not wait for that: whoever has left is gone at once. What the sessions of an earlier leader term have left
 is dropped after the roll call, unless they have claimed it (`claims`).
 """
 

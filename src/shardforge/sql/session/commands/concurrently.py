@@ -119,7 +119,7 @@ async def _detach(session: SessionState, statement: Node, text: str) -> str:
 
 
 def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
-    """What the statement begins with. Raises: 42501."""
+    """The DDL context that the statement begins with, once its rights are checked. Raises: 42501."""
     ddl = Ddl(begin_ddl(session))
     if ddl.ctx.access is not None:
         statement_rights.check(ddl, ddl.ctx.access, name, node)

@@ -1,4 +1,4 @@
-"""What a DDL statement may do to its session: see `sql.ddl`."""
+"""The session as a DDL statement may use it: see `sql.ddl`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class SessionDdl:
 
     @property
     def workers(self) -> Workers | None:
-        """Who does bulk work."""
+        """The worker processes for bulk work."""
         return self.session.instance.workers
 
     @property
@@ -70,7 +70,7 @@ class SessionDdl:
 
     @property
     def user(self) -> str:
-        """Who owns what is created."""
+        """The role that owns what is created."""
         return self.session.settings.user
 
     @property
@@ -86,12 +86,12 @@ class SessionDdl:
 
     @property
     def session_user(self) -> str:
-        """Whom SESSION_USER names."""
+        """The role that SESSION_USER names."""
         return self.session.settings.session_user
 
     @property
     def access(self) -> Access | None:
-        """What limits that role; None: nothing does."""
+        """The limits of the current role; None: it has none."""
         return self.session.access
 
     @property
@@ -106,7 +106,7 @@ class SessionDdl:
 
     @property
     def execution(self) -> ExecContext:
-        """What expressions over rows are evaluated with."""
+        """The context in which expressions over rows are evaluated."""
         return self.session.context()
 
     @property
@@ -147,12 +147,12 @@ class SessionDdl:
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
         """Tell the client."""
         self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
-        if len(self.session.notices) > ROWS:  # thousands at the statement's end would take a long turn
+        if len(self.session.notices) > ROWS:  # thousands at the statement's end would hold up the loop
             self.session.channels.speak()
 
 
 def begin_ddl(session: SessionState) -> SessionDdl:
-    """What the next DDL statement works with, in the session's transaction."""
+    """Begin a DDL statement in the session's transaction, and return its context."""
     context = session.context()
     context.transaction = session.transaction()
     context.transaction.begin_statement()

@@ -31,7 +31,7 @@ _LISTS: Final = frozenset({"Sort Key", "Group Key"})
 
 
 def _titled(title: str) -> Properties:
-    """What the first line of a node says of it."""
+    """The properties in the first line of a plan node."""
     found = _TITLE.fullmatch(title)
     assert found is not None, "every part of a title may be missing"
     kind, relation = found["type"], found["relation"]

@@ -105,7 +105,7 @@ class _Rewriting:
         return needs.listed()
 
     def actions(self, rule: Rule) -> list[Node]:
-        """What a rule does."""
+        """The statements that a rule runs."""
         sides = ("new",) if self._event == INSERT else ("old",) if self._event == DELETE else ("old", "new")
         conditions: list[Node] = []
         if rule.condition is not None:

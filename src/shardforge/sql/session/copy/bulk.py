@@ -44,7 +44,7 @@ from shardforge.txn.coordinator import Isolation
 HELD_BYTES: Final = 1 << 20
 """A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
 BLOCK_BYTES: Final = 4 << 20
-"""So much goes to the worker at once."""
+"""The size of the blocks that go to the worker."""
 
 LOCK_MS: Final = 1000
 """How long others may keep the table before the rows go in beside them."""
@@ -102,7 +102,7 @@ class BulkCopyIn:
         self._session = session
         self._into = into
         self._rows: CopyIn | None = None
-        """Who takes all that comes from now on."""
+        """The row-by-row reader, once it takes all that comes."""
         self._by_rows = CopyIn(into)
         self._again = again
         self._held: list[bytes] = []

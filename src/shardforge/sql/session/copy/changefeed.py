@@ -54,7 +54,7 @@ COLUMNS = tuple(
 
 
 class Options(NamedTuple):
-    """What the statement asks for."""
+    """The options of a change feed."""
 
     cursor: Timestamp | None
     until: Timestamp | None

@@ -1,4 +1,4 @@
-"""What columns get that a COPY does not name, where that is known without looking at the rows."""
+"""The defaults of columns that a COPY does not name, where they are known without looking at the rows."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8)
 
 
 class Defaults(NamedTuple):
-    """By column id."""
+    """The defaults of a COPY, by column id."""
 
     constants: dict[int, str]
     """One value for all rows, as text."""
@@ -72,7 +72,7 @@ class Numbers:
         self._drawn: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
 
     async def draw(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
-        """So many more of each: (first, step, how many). Raises: 2200H."""
+        """Take `count` more values of each sequence: (first, step, how many). Raises: 2200H."""
         found: dict[int, list[tuple[int, int, int]]] = {}
         for column, sequence in self._sequences.items():
             found[column] = []
@@ -87,7 +87,7 @@ class Numbers:
             count -= some
 
     def used(self, rows: int) -> None:
-        """So many rows got their values: what currval and lastval say from now on. The other values are given back."""
+        """Note that `rows` rows got their values, for currval and lastval. The other values are given back."""
         state, store = self._state, self._store
         for drawn in self._drawn.values():
             left = rows

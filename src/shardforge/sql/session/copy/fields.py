@@ -58,7 +58,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
 
 
 def _unescaped(line: str, start: int, end: int) -> str:
-    """What a field between two places stands for."""
+    """The value of the field between two places."""
     if end - start <= sliced.PIECE:
         raw = line[start:end]
         return unescaped(raw) if "\\" in raw else raw
@@ -106,7 +106,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             at += 1
 
     def careful_long(line: str) -> list[tuple[str, bool]]:
-        """The same, with a breath after each portion."""
+        """The same fields, with a yield after each portion."""
         fields: list[tuple[str, bool]] = []
         at = 0
         while True:

@@ -18,7 +18,7 @@ from shardforge.sql.session.outcome import CopyIn, CopyOut, Outcome
 T = TypeVar("T")
 
 PIECE: Final = 1 << 18
-"""So many bytes are read at once."""
+"""The number of bytes that are read at once."""
 MODE: Final = 0o644
 _READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
 """Roles whose members may use files and programs of the server."""

@@ -1,4 +1,4 @@
-"""What one COPY reads or writes, and rows as lines of the text and CSV formats. PURE.
+"""The format of one COPY, and rows as lines of the text and CSV formats. PURE.
 
 Source: PostgreSQL 15, COPY, "File Formats".
 """
@@ -44,7 +44,7 @@ class CopyFormat:
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")
-"""What files of Arrow and Parquet are read as."""
+"""The format as which files of Arrow and Parquet are read."""
 
 LineWriter = Callable[[Sequence[Field]], str]
 
@@ -123,6 +123,6 @@ def _is_quoted(field: str, offset: int, form: CopyFormat, *, alone: bool) -> boo
 
 
 def _doubled(text: str, form: CopyFormat) -> str:
-    """What stands between quotes."""
+    """The text as it stands between quotes."""
     body = text.replace(form.escape, form.escape * 2) if form.escape != form.quote else text
     return body.replace(form.quote, form.escape + form.quote)

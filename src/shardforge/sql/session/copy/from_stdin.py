@@ -24,7 +24,7 @@ BATCH_ROWS = 2000
 BATCH_BYTES = 4 * 1024 * 1024
 """Rows are inserted once so many of them, or of the client's bytes, are held."""
 PIECE_BYTES = 64 * 1024
-"""So much is read at once; then others may run."""
+"""The number of bytes that are read between two yields."""
 SHOWN_BYTES = 100
 """Longer lines and values are cut in messages."""
 
@@ -63,14 +63,14 @@ class CopyIn:
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
         self._held: list[Item] = []
-        """What `_rows` were made of, for messages."""
+        """The input that `_rows` were made of, for error messages."""
         self._held_bytes = 0
         self._line = 0
         """Lines before those held."""
         self._count = 0
         self._begun = False
         self._whole: Run | None = None
-        """What all rows run in, if triggers fire for the whole statement."""
+        """The one run of all rows, if triggers fire for the whole statement."""
 
     @property
     def rows(self) -> int:
@@ -92,7 +92,7 @@ class CopyIn:
             await self._take(self._stream.feed(piece))
 
     def go_on(self, lines: int, rows: int) -> None:
-        """So many lines came before, with so many rows, which somebody else has stored."""
+        """Continue after `lines` lines and `rows` rows that a worker has stored."""
         self._line, self._count = lines, rows
         self._header_due = self._header_due and not lines
 
@@ -148,7 +148,7 @@ class CopyIn:
             await self._flush()
 
     def _broken(self, failure: QueryError) -> QueryError:
-        """What is wrong with the stream after the lines held."""
+        """The error of the stream after the lines held."""
         if not isinstance(self._stream, BinaryReader) or self._stream.started:
             failure.context = self._place(len(self._held))
         return failure
@@ -254,7 +254,7 @@ class CopyIn:
         return number
 
     def _inner_end(self) -> str:
-        """What ends a line inside quotes."""
+        """The line end inside quotes."""
         return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
 
     def _place(self, offset: int, shown: Item = None, *, column: str = "") -> str:

@@ -22,7 +22,7 @@ _TEXT_TO_END = re.compile(r"(?:[^\\\r\n]++|\\.)*+", re.DOTALL)
 
 
 class _CsvLine:
-    """What a line of CSV consists of: its end is the first line end outside quotes."""
+    """The parts of a line of CSV: its end is the first line end outside quotes."""
 
     def __init__(self, form: CopyFormat) -> None:
         quote, escape = re.escape(form.quote), re.escape(form.escape)

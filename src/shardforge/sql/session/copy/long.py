@@ -1,4 +1,4 @@
-"""Text of a COPY FROM with lines of many megabytes: looked through in portions, with a breath after each. PURE.
+"""Text of a COPY FROM with lines of many megabytes: looked through in portions, with a yield after each. PURE.
 
 No portion ends amid an escape, so what holds for all portions holds for the text.
 """
@@ -50,5 +50,5 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
 
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:
-    """What the portions between two places become."""
+    """The converted portions between two places."""
     return sliced.grown(map(convert, portions(text, start, end, escape)))

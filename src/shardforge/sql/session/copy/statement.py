@@ -232,7 +232,7 @@ async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> O
 
 
 async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
-    """Who takes the rows, and the table."""
+    """The receiver of the rows, and the table."""
     into = await _insertion(session, node, prepared)
     if not into.form.columns:
         return _rows_in(session, node, prepared, into), into.table

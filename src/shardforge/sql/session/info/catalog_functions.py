@@ -1,4 +1,4 @@
-"""What SQL functions ask the catalog: names and oids, visibility, definitions, descriptions, sequences.
+"""The catalog's answers to SQL functions: names and oids, visibility, definitions, descriptions, sequences.
 
 `CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. Its methods have the names that
 `sql.functions.system.catalog_info` calls; None is NULL. Source: PostgreSQL 15,
@@ -84,11 +84,11 @@ class CatalogFunctions(SearchObjects):
     ) -> None:
         super().__init__(snapshot, search_path)
         self.access: Access | None = None
-        """What limits the current user; None: nothing does."""
+        """The limits of the current user; None: there are none."""
         self._reader = Reader(snapshot, search_path, settings)
         self._definitions = Definitions(self._reader)
         self._labels: dict[int, dict[float, str]] = {}
-        """Of enums met so far: value to label."""
+        """The labels of the enums met so far, by value."""
         self._sequences = None if sequences is None else SequenceFunctions(*sequences)
 
     # ---- names and oids --------------------------------------------------------------------------
@@ -225,7 +225,7 @@ class CatalogFunctions(SearchObjects):
         return str(oid) if role is None else quote_identifier(role.name)
 
     def _written(self, target: int, text: str) -> int:
-        """What a literal of a reg* type means."""
+        """The oid that a literal of a reg* type means."""
         environment = BindEnvironment(catalog=self.snapshot, search_path=self.search_path)
         return lookup_reg_literal(Shared(environment), target, text)
 
@@ -414,7 +414,7 @@ class CatalogFunctions(SearchObjects):
         return None if found is None else partition_constraint(self.snapshot, self._definitions, found)
 
     def partition_tree(self, oid: int) -> Iterator[tuple[int, int | None, bool, int]]:
-        """What pg_partition_tree shows of a table or index."""
+        """The rows of pg_partition_tree for a table or index."""
         return partition_tree(self.snapshot, oid)
 
     def partition_ancestors(self, oid: int) -> Iterator[int]:
@@ -523,7 +523,7 @@ class CatalogFunctions(SearchObjects):
         return self.currval(self._own_sequences.last_used())
 
     def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
-        """What sets the position. Raises: 22003."""
+        """The call that sets the position. Raises: 22003."""
         self._require_sequence(oid, "w")
         return self._own_sequences.setval(oid, value, called)
 

@@ -1,4 +1,4 @@
-"""A session as its catalog tables see it: what pg_stat_activity, pg_settings, pg_locks and their kin are made from."""
+"""A session as its catalog tables see it: the source of pg_stat_activity, pg_settings, pg_locks and similar views."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ class Introspection:
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
     def database_figures(self, name: str) -> DatabaseFigures:
-        """What was done in a database."""
+        """The usage counters of a database."""
         instance = self.session.instance
         usage, telemetry = instance.usage, instance.telemetry
         tables = [table.id for table in instance.catalog.current(name).tables()]
@@ -146,7 +146,7 @@ class Introspection:
         )
 
     def table_figures(self, table: Table) -> TableFigures:
-        """What was done with a table, and how many rows it has."""
+        """The usage counters of a table, and how many rows it has."""
         counts = self.session.instance.usage.of(table.id)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
         return TableFigures(

@@ -1,4 +1,4 @@
-"""Who holds and awaits which lock: the lock tables as people see them, in pg_locks and `cluster status --locks`.
+"""The holders and waiters of locks, as people see them in pg_locks and `cluster status --locks`.
 
 Keys are not decoded for anything else; here it is told to which table one belongs, where its prefix says so.
 """

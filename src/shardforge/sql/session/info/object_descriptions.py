@@ -212,7 +212,7 @@ _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
 
 
 def describe_object(catalog: ObjectNames, classid: int, oid: int, part: int) -> str | None:
-    """What pg_describe_object says; None for an object that is not there. Raises: XX000 for no class of objects."""
+    """The text of pg_describe_object; None for a missing object. Raises: XX000 for no class of objects."""
     if classid == oid == 0:
         return None
     known = catalog.snapshot.relation_by_id(classid)

@@ -1,4 +1,4 @@
-"""Partitioned tables and indexes as trees: what pg_partition_tree and its kin show.
+"""Partitioned tables and indexes as trees: the rows of pg_partition_tree and similar functions.
 
 Source: PostgreSQL 15, src/backend/utils/adt/partitionfuncs.c.
 """

@@ -1,6 +1,6 @@
 """has_..._privilege and pg_has_role: what a role may do, as SQL functions ask.
 
-Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_name and its kin).
+Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_name and similar functions).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What SQL functions ask about text search and collations: names, oids, lexemes of words.
+"""The catalog's answers to SQL functions about text search and collations: names, oids, lexemes of words.
 
 `CatalogFunctions` is one of these; it lives as long as nobody changes the catalog, and so does what is kept here.
 """
@@ -96,7 +96,7 @@ class SearchObjects:
         return {} if found is None else {mapping.token: mapping.dictionaries for mapping in found.mappings}
 
     def search_configuration(self, oid: int) -> Configuration | None:
-        """What a configuration does with tokens; None: there is none."""
+        """The text search configuration of an oid; None: there is none."""
         known = self._configurations.get(oid)
         if known is None and self._object(SearchConfiguration, oid) is not None:
             used = self.search_mappings(oid).items()
@@ -105,5 +105,5 @@ class SearchObjects:
         return known
 
     def search_dictionary(self, oid: int) -> Dictionary | None:
-        """What a dictionary does with words; None: there is none."""
+        """The text search dictionary of an oid; None: there is none."""
         return None if self._object(SearchDictionary, oid) is None else dictionary(self._definition(oid))

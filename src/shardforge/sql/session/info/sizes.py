@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from shardforge.txn.standby import StandbyStore
 
 SEQUENCE_BYTES: Final = 8192
-"""What PostgreSQL says of any sequence."""
+"""The size that PostgreSQL reports for any sequence."""
 DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 
 

@@ -1,6 +1,6 @@
 """The literals of a text found again in its parse tree, and replaced by parameters there.
 
-A literal is lifted only where the tree has a constant of its value at its place, and never where the grammar or the
+A literal is replaced only where the tree has a constant of its value at its place, and never where the grammar or the
 binder takes a constant for something else than a value: ordinals, LIMIT, type modifiers, the fields of an interval, and
 the predicate by which ON CONFLICT finds an index.
 """
@@ -13,7 +13,7 @@ from typing import Any
 from shardforge.sql.parse import Literal, Node, Value
 
 _VERBATIM = frozenset({"typeName", "limitCount", "infer", "colDeflist", "coldeflist"})
-"""Fields under which nothing is lifted."""
+"""Fields under which no literal becomes a parameter."""
 _ORDINALS = frozenset({"groupClause", "distinctClause", "content"})
 """Lists in which a bare constant is the number of a column (`content`: of a grouping set)."""
 

@@ -1,6 +1,6 @@
 """Plans shared by statements that differ only in their literals.
 
-    template -> Form -> (values of the literals that stay in the text) -> LiftedPlan, run with the other values
+    template -> Form -> (values of the literals that stay in the text) -> TemplatePlan, run with the other values
 
 The first statement of a template is bound twice: as it is, and with its literals as parameters of the types that
 PostgreSQL gives them (strings: none yet). The second tree is planned and kept only when putting the values in gives the
@@ -67,7 +67,7 @@ def prepare(
     settings: Settings,
     search_path: tuple[str, ...],
 ) -> Prepared | None:
-    """A planned statement with its literals lifted, and remembered so; None when they must stay in its text.
+    """A planned statement with parameters for its literals, and cached so; None when they must stay in its text.
 
     Raises QueryError as binding the statement itself does.
     """
@@ -90,7 +90,7 @@ def prepare(
 
 @dataclass(frozen=True, slots=True)
 class Parameterization:
-    """One attempt at lifting the literals of a statement."""
+    """One attempt at turning the literals of a statement into parameters."""
 
     statement: Statement
     template: str

@@ -1,4 +1,4 @@
-"""What a prepared statement is. It is bound to one catalog version and one set of binding settings; a session that has
+"""A prepared statement. It is bound to one catalog version and one set of binding settings; a session that has
 moved on prepares again from the text.
 """
 
@@ -37,9 +37,9 @@ class Prepared:
     locks: tuple[TableUse, ...] = ()
     """The tables to lock before it runs."""
     constants: tuple[Any, ...] | None = None
-    """The values of the literals that were lifted out of the text: what the executable runs with."""
+    """The values of the literals that have become parameters: the executable runs with them."""
     variables: Variables | None = None
-    """Of the routine that it is a part of."""
+    """The variables of the routine that it is a part of."""
     needs: tuple[Need, ...] = ()
     """The rights that it takes."""
     parameter_domains: Mapping[int, int] = field(default_factory=dict)
@@ -47,7 +47,7 @@ class Prepared:
     steps: tuple[Step, ...] | None = None
     """Where rules hold for it: the statements that are carried out, perhaps none."""
     burial: Burial | None = None
-    """Of the executable, where the text is long."""
+    """Frees the executable later, where the text is long."""
 
     @property
     def node(self) -> dict[str, Any]:
@@ -75,7 +75,7 @@ class Prepared:
         return [(column.name, column.type) for column in self.columns or ()]
 
     def parsed(self) -> Statement:
-        """The statement with its whole tree, which one with lifted constants does not keep."""
+        """The statement with its whole tree, which an auto-parameterized one does not keep."""
         return self.statement if self.constants is None else parse(self.text)[0]
 
 

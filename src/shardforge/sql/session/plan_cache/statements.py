@@ -188,7 +188,7 @@ def is_planned(node: dict[str, Any]) -> bool:
 
 
 def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
-    """For `UPDATE pg_constraint SET convalidated = false`, a query for each row's table and oid; else None."""
+    """A query for the table and oid of each row of `UPDATE pg_constraint SET convalidated = false`; else None."""
     update = node.get("UpdateStmt")
     if update is None or update["relation"]["relname"] != "pg_constraint":
         return None

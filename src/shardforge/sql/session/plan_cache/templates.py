@@ -1,6 +1,6 @@
 """Plans of statement templates, and how a statement's own literals become their parameters.
 
-template -> Form -> (values of the literals that stay in the text) -> LiftedPlan, run with the other values
+template -> Form -> (values of the literals that stay in the text) -> TemplatePlan, run with the other values
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class TemplatePlan:
 
 @dataclass(slots=True)
 class Form:
-    """What is known of a template: the literals that stay in the text (None: all), and plans by their values."""
+    """The plans of a template: the literals that stay in the text (None: all), and plans by their values."""
 
     kept: tuple[int, ...] | None = None
     plans: dict[tuple[Value, ...], TemplatePlan] = field(default_factory=dict)
@@ -98,7 +98,7 @@ class Form:
 
 
 class _Given:
-    """What conversions of parameters are evaluated with."""
+    """The context in which conversions of parameters are evaluated."""
 
     __slots__ = ("params",)
 

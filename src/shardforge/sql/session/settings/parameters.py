@@ -141,7 +141,7 @@ def _no_date_style(value: str, detail: str) -> QueryError:
 
 
 def date_style(value: str, current: str) -> str:
-    """What SET DateStyle = `value` makes of the current one: a style, an order of day and month, or both."""
+    """The setting after SET DateStyle = `value`, which is a style, an order of day and month, or both."""
     styles: set[str] = set()
     orders: set[str] = set()
     for word in (abridged(sliced.trimmed(part)).lower() for part in sliced.split(value, ",")):
@@ -184,7 +184,7 @@ def _past(value: str) -> str:
         if timestamp_pl_interval(0, span) >= 0:
             raise ValueError(text)
     elif text and not re.match(r"\d{4,}-\d", text):
-        raise ValueError(text)  # 'now' and its kin mean something else each time
+        raise ValueError(text)  # 'now' and similar words mean something else each time
     return text
 
 
@@ -314,7 +314,7 @@ _RUNS = [TokenPattern(run) for run in (r"(\s)\s+", r"(?<!0)(0{400})0+", r"(?<!\d
 
 
 def _shortened(value: str) -> str:
-    """A long value as a short one that means the same, as it is read in one turn."""
+    """A long value as a short one that means the same, as it is read without a yield."""
     for run in _RUNS:
         value = run.sub(lambda found: found[1], value)
     return abridged(value)

@@ -12,7 +12,7 @@ from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
 
 def is_long(text: str) -> bool:
-    """Whether others have their turns while it is read."""
+    """Whether reading it yields."""
     return len(text) > sliced.STRETCH
 
 

@@ -79,7 +79,7 @@ class Settings:
         """Whether a statement alone in its transaction may read what is newest, without a snapshot."""
         self.commit_key = current[COMMIT_KEY]
         self.modes = (self.isolation, self.as_of)
-        """What a transaction keeps from its first query on."""
+        """The settings that a transaction keeps from its first query on."""
         self.reads_only = bool(self.as_of) or current["transaction_read_only"] == "on"
         self.timezone = current["timezone"]
         self.datestyle = current["datestyle"]
@@ -99,7 +99,7 @@ class Settings:
         self.search_path = current["search_path"]
         role, self.session_user = current[ROLE], current[SESSION]
         self.user = self.session_user if role == NO_ROLE else role
-        """Whose rights count."""
+        """The role whose rights count."""
         if self.definer is not None:
             self.user = self.definer.name
         self.binding = (
@@ -112,7 +112,7 @@ class Settings:
             current["row_security"],
             current["xmloption"],
         )
-        """What the meaning of a statement's text depends on: part of the key of cached plans."""
+        """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
 
     def show(self, name: str) -> str:
         """The current value; 42704 for an unknown name."""
@@ -131,7 +131,7 @@ class Settings:
         return dict(self._current)
 
     def pending(self) -> dict[str, tuple[str | None, str | None]]:
-        """What the transaction has set: by name, the value after a rollback and the value after a commit."""
+        """The transaction's settings: by name, the value after a rollback and the value after a commit."""
         return {name: (before, self._session.get(name)) for name, _, before in reversed(self._undo)}
 
     def mirror(self, changed: Mapping[str, str | None]) -> None:

@@ -74,7 +74,7 @@ def finish_in_background(session: SessionState, transaction: Transaction, drop_t
     """Go on without knowing whether a commit succeeds: its table locks and notifications stay until it is decided.
 
     Whoever got one of the locks now would not know of an index that the commit may yet bring. When nobody can tell how
-    it ended, they stay as long as this leadership, and nobody is notified.
+    it ended, they stay as long as this leader term, and nobody is notified.
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     overlay, catalog = session.overlay, session.instance.catalog

@@ -1,4 +1,4 @@
-"""What a session does right before its transaction commits: commit keys, cursors that stay, deferred checks, ON COMMIT.
+"""The last work before a transaction commits: commit keys, cursors that stay, deferred checks, ON COMMIT.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (PreCommit_on_commit_actions).
 """
@@ -21,7 +21,7 @@ from shardforge.txn.coordinator import Transaction
 async def before_commit(session: SessionState, transaction: Transaction | None) -> bool:
     """The last work of a session's transaction; False: one with its key was committed before, and it is rolled back.
 
-    Raises: 23503 and its kin; the transaction is then to be rolled back.
+    Raises: 23503 and similar errors; the transaction is then to be rolled back.
     """
     if transaction is not None and await commit_key.committed_before(session, transaction):
         await transaction.rollback()

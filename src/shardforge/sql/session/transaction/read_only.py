@@ -1,4 +1,4 @@
-"""What a read-only transaction refuses, by the names that PostgreSQL gives to commands; what a standby does.
+"""The commands that a read-only transaction or a standby refuses, by the names that PostgreSQL gives them.
 
 Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c), ClassifyUtilityCommandAsReadOnly and CreateCommandTag
 (src/backend/tcop/utility.c).

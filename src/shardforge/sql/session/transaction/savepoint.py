@@ -16,7 +16,7 @@ from shardforge.sql.session.state import SessionState
 
 @dataclass(slots=True)
 class Savepoint:
-    """What ROLLBACK TO restores."""
+    """The state that ROLLBACK TO restores."""
 
     name: str
     mark: int
@@ -34,7 +34,7 @@ class Savepoint:
 
 
 class Savepoints:
-    """Those of one session, the oldest first. A name may be used again: it hides the older one."""
+    """The savepoints of one session, the oldest first. A name may be used again: it hides the older one."""
 
     def __init__(self, session: SessionState, advisory: SessionLocks, large_objects: LargeObjects) -> None:
         self._session = session

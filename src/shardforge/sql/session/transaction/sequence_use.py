@@ -1,4 +1,4 @@
-"""A session's turn at a sequence, between the transactions that change its definition.
+"""A session's use of a sequence, between the transactions that change its definition.
 
 ALTER SEQUENCE copies the position to a new storage. A value that the old one gave after that would come twice.
 """

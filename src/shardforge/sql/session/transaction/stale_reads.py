@@ -1,7 +1,7 @@
 """Sessions that read older data: on a node while nobody leads, and on a follower of the leading node.
 
 Both are read only. A standby stands at one timestamp, and what a read accepts is asked of its consistency level. A
-follower's statement draws the newest closed timestamp, together with the catalog of that timestamp and without waiting
+follower's statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
 in between; what has drawn one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
 Invariant: a statement over tables reads at a timestamp with the schema of that timestamp, and none reads strongly.
 """
@@ -62,7 +62,7 @@ class Past:
 
     @property
     def hint(self) -> str:
-        """What who wants to write may do."""
+        """The hint for a client that tries to write."""
         if self._follower is None:
             return ""
         return f"This session reads on a follower. Connect without {LEVEL} to write."
