@@ -59,7 +59,7 @@ class CopyOut(Protocol):
 
 
 class Outcome:
-    """The result of one statement. At most one of `rows`, `batches`, `copy.from_stdin`, `copy_out` is set.
+    """The result of one statement. At most one of `rows`, `batches`, `copy_in`, `copy_out` is set.
 
     `rows` are all there are. `batches` are still to come: whoever consumes them calls `complete` with their number to
     get the tag.
