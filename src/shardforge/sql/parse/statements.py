@@ -17,11 +17,9 @@ import msgspec
 
 from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
-from shardforge.scheduler.sliced import cut
 from shardforge.scheduler.yielding import bury_tree, on_thread, yield_point
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
-from shardforge.sql.parse.long_strings import shortened
 from shardforge.sql.types.json import windows
 from shardforge.sql.types.json.long_trees import LongList
 
@@ -169,8 +167,6 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
 
     `with_literal_rows`: long lists of literals may come as such (`literal_rows`), in statements that are to be bound.
     """
-    if len(text) > sliced.PIECE and (whole := _parse_shortened(text)) is not None:
-        return [whole]
     if with_literal_rows and len(text) > LONG_TEXT and (found_lists := _parse_marked(text)) is not None:
         return found_lists
     encoded = sliced.encoded(text, "surrogatepass")
@@ -192,28 +188,6 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
         statements.append(_statement(node, own, offset))
         offset += len(own)
     return statements
-
-
-def _parse_shortened(text: str) -> Statement | None:
-    """The only statement of a text with long strings; None where `parse` has to read all of it."""
-    short = shortened(text)
-    if short is None:
-        return None
-    try:
-        found = _tree(short.text, short.text.encode("utf-8", "surrogatepass"))
-    except QueryError:  # its place is to be told
-        return None
-    if len(found) != 1:
-        return None
-    if found[0].stmt_location:  # behind a comment
-        start = len(short.text.encode("utf-8", "surrogatepass")[: found[0].stmt_location].decode("utf-8"))
-        inner = _parse_shortened(cut(text, start, len(text)))
-        return None if inner is None else replace(inner, offset=start)
-    node = short.restored(_node(found[0]))
-    if not found[0].stmt_len:
-        return Statement(node, text)
-    behind = short.text.encode("utf-8", "surrogatepass")[found[0].stmt_len :].decode("utf-8", "surrogatepass")
-    return Statement(node, cut(text, 0, len(text) - len(behind)))
 
 
 def _parse_marked(text: str) -> list[Statement] | None:
