@@ -24,7 +24,6 @@ from shardforge.server.grpc.access import Client, Credentials
 from shardforge.server.grpc.calls import Call
 from shardforge.server.grpc.values import (
     Budget,
-    Parameter,
     ResultWriter,
     delimited,
     parameters_of,
@@ -42,7 +41,6 @@ from shardforge.sql.session.transaction.commit_key import COMMITTED_BEFORE, comm
 from shardforge.v1 import database_pb2 as pb
 
 if TYPE_CHECKING:
-    from shardforge.server.grpc.large_requests import Asked
     from shardforge.server.sessions import Sessions
 
 T = TypeVar("T")
@@ -89,13 +87,13 @@ class RepetitionFailed(Exception):  # noqa: N818  # an outcome
 
 
 async def execute_query(
-    sessions: Sessions, instance: Instance, caller: Caller, request: pb.ExecuteQueryRequest, asked: Asked
+    sessions: Sessions, instance: Instance, caller: Caller, request: pb.ExecuteQueryRequest
 ) -> bytes:
     """Run one statement and commit it; an ExecuteQueryResponse. Raises DatabaseError."""
     budget = _budget(request.max_result_bytes)
 
     async def work(run: _Run) -> bytes:
-        result = await run.statement(asked.sql, asked.parameters, budget, own=True)
+        result = await run.statement(request.sql, request.parameters, budget, own=True)
         await run.commit()
         rest = pb.ExecuteQueryResponse(notices=run.notices())
         return await _joined([*delimited(_QUERY_RESULT, result), rest.SerializeToString()])
@@ -104,11 +102,7 @@ async def execute_query(
 
 
 async def execute_transaction(
-    sessions: Sessions,
-    instance: Instance,
-    caller: Caller,
-    request: pb.ExecuteTransactionRequest,
-    asked: Sequence[Asked],
+    sessions: Sessions, instance: Instance, caller: Caller, request: pb.ExecuteTransactionRequest
 ) -> bytes:
     """Run statements in one transaction, and again after a conflict if that is asked for.
 
@@ -128,7 +122,7 @@ async def execute_transaction(
                 caller,
                 request.database,
                 request.settings,
-                lambda run: _transaction(run, request, asked),
+                lambda run: _transaction(run, request),
             )
         except (StatementFailed, TransactionError) as failure:
             error = failure.error if isinstance(failure, StatementFailed) else failure
@@ -148,7 +142,7 @@ async def _joined(pieces: Sequence[bytes]) -> bytes:
 
 
 async def _transaction(
-    run: _Run, request: pb.ExecuteTransactionRequest, asked: Sequence[Asked]
+    run: _Run, request: pb.ExecuteTransactionRequest
 ) -> tuple[list[bytes], pb.ExecuteTransactionResponse]:
     """The results as fields of the response, in pieces, and the rest of it."""
     budget = _budget(request.max_result_bytes)
@@ -157,7 +151,7 @@ async def _transaction(
         quoted = request.commit_key.replace("'", "''")
         await run.control(f"SET LOCAL {COMMIT_KEY} = '{quoted}'")
     results: list[bytes] = []
-    for number, statement in enumerate(asked, 1):
+    for number, statement in enumerate(request.statements, 1):
         try:
             result = await run.statement(statement.sql, statement.parameters, budget)
             results += delimited(_RESULTS, result)
@@ -242,7 +236,7 @@ class _Run:
         await self._session.run(prepared)
 
     async def statement(
-        self, sql: str, values: Sequence[Parameter], budget: Budget, *, own: bool = False
+        self, sql: str, values: Sequence[pb.Value], budget: Budget, *, own: bool = False
     ) -> list[bytes]:
         """Run a statement to its last row; it has its `own` transaction, or the call's. Raises DatabaseError.
 
@@ -250,7 +244,7 @@ class _Run:
         """
         return await self._guarded(sql, lambda: yielding.preemptible(self._whole(sql, values, budget, own=own)))
 
-    async def _whole(self, sql: str, values: Sequence[Parameter], budget: Budget, *, own: bool) -> list[bytes]:
+    async def _whole(self, sql: str, values: Sequence[pb.Value], budget: Budget, *, own: bool) -> list[bytes]:
         session, loop = self._session, asyncio.get_running_loop()
         begun = loop.time()
         given = parameters_of(values, session.catalog_functions().regtype_in)

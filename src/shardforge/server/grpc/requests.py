@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from shardforge.errors import NetworkError, QueryError
+from shardforge.scheduler.sliced import PIECE
 from shardforge.server.grpc.execution import Caller
 
 M = TypeVar("M", bound=Message)
@@ -24,13 +26,16 @@ def read(kind: type[M], data: bytes) -> M:
     try:
         message.ParseFromString(data)
     except DecodeError:
-        raise no_request(kind) from None
+        raise NetworkError(f"the request is no {kind.__name__}", "08P01") from None
     return message
 
 
-def no_request(kind: type[Message]) -> NetworkError:
-    """08P01: the bytes are no such message."""
-    return NetworkError(f"the request is no {kind.__name__}", "08P01")
+async def read_large(kind: type[M], data: bytes) -> M:
+    """As `read`, for a request that may hold large values: the task yields after it has copied them."""
+    message = read(kind, data)
+    if len(data) > PIECE:
+        await asyncio.sleep(0)
+    return message
 
 
 def answer(message: Message) -> bytes:

@@ -31,7 +31,6 @@ from shardforge.server.grpc.execution import (
     execute_transaction,
 )
 from shardforge.server.grpc.health import Health
-from shardforge.server.grpc.large_requests import read_head, read_query, read_transaction
 from shardforge.server.grpc.passing import (
     MESSAGE_BYTES_MAX,
     NOT_RUN,
@@ -40,7 +39,7 @@ from shardforge.server.grpc.passing import (
     Passing,
     origin_in,
 )
-from shardforge.server.grpc.requests import answer, check_superuser, read
+from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
 
@@ -144,10 +143,12 @@ class Service:
     # ---- the calls -------------------------------------------------------------------------------
 
     async def _execute_query(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
-        return await execute_query(self._sessions, instance, caller, *await read_query(data))
+        return await execute_query(self._sessions, instance, caller, await read_large(pb.ExecuteQueryRequest, data))
 
     async def _execute_transaction(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
-        return await execute_transaction(self._sessions, instance, caller, *await read_transaction(data))
+        return await execute_transaction(
+            self._sessions, instance, caller, await read_large(pb.ExecuteTransactionRequest, data)
+        )
 
     async def _get_cluster_status(self, request: bytes, context: Context) -> bytes:
         """Open to everyone, also while no node leads. Only a superuser sees keys of rows."""
@@ -221,7 +222,7 @@ class Service:
         """The instance that answers the call here while another node serves, if it may and can."""
         if client.node or self._sessions.serves or method not in _STATEMENTS:
             return None
-        message: Any = await read_head(_STATEMENTS[method], request)
+        message: Any = await read_large(_STATEMENTS[method], request)
         given = dict(message.settings)
         if isinstance(message, pb.ExecuteTransactionRequest):
             if message.commit_key:

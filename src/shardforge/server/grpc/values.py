@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -42,18 +42,7 @@ class Parameters(NamedTuple):
     formats: tuple[int, ...]
 
 
-class LargeParameter(NamedTuple):
-    """A parameter of many megabytes as it came, and the name of its type, if it has one."""
-
-    type: str
-    raw: bytes
-    is_binary: bool = False
-
-
-Parameter: TypeAlias = pb.Value | LargeParameter
-
-
-def parameters_of(values: Sequence[Parameter], type_named: TypeNamed) -> Parameters:
+def parameters_of(values: Sequence[pb.Value], type_named: TypeNamed) -> Parameters:
     """The parameters of a request. Raises QueryError."""
     found = [_parameter(value, type_named) for value in values]
     types = tuple(oid for oid, _, _ in found)
@@ -64,9 +53,8 @@ def parameters_of(values: Sequence[Parameter], type_named: TypeNamed) -> Paramet
     )
 
 
-def _parameter(value: Parameter, type_named: TypeNamed) -> tuple[int, bytes | None, int]:
-    if isinstance(value, LargeParameter):
-        return type_named(value.type) if value.type else 0, value.raw, _BINARY if value.is_binary else _TEXT
+def _parameter(value: pb.Value, type_named: TypeNamed) -> tuple[int, bytes | None, int]:
+    yield_point()
     match value.WhichOneof("kind"):
         case "bool_value":
             return oids.BOOL, b"t" if value.bool_value else b"f", _TEXT
@@ -76,14 +64,14 @@ def _parameter(value: Parameter, type_named: TypeNamed) -> tuple[int, bytes | No
         case "double_value":
             return oids.FLOAT8, struct.pack(">d", value.double_value), _BINARY
         case "string_value":
-            return 0, value.string_value.encode(), _TEXT
+            return 0, sliced.encoded(value.string_value), _TEXT
         case "bytes_value":
             return oids.BYTEA, value.bytes_value, _BINARY
         case "typed_value":
             typed = value.typed_value
             if not typed.type:
                 raise QueryError("a typed value needs the name of its type", "22023")
-            return type_named(typed.type), typed.text.encode(), _TEXT
+            return type_named(typed.type), sliced.encoded(typed.text), _TEXT
     return 0, None, _TEXT
 
 
