@@ -51,7 +51,7 @@ from shardforge.shard.command import (
     Seal,
     Split,
     Window,
-    decode_intent_in_turns,
+    decode_intent,
     decode_record,
     encode_applied,
     encode_intent,
@@ -260,7 +260,7 @@ class Application:
             data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
             if data is None:
                 continue
-            found = decode_intent_in_turns(data)
+            found = decode_intent(data)
             if found.txn != command.txn:
                 continue
             self._intents[key] = None

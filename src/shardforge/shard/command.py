@@ -37,8 +37,6 @@ import msgspec
 
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
-from shardforge.scheduler import sliced
-from shardforge.scheduler.packing import packed, unpacked
 from shardforge.shard.descriptor import Span
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
@@ -372,15 +370,9 @@ def decode_intent(data: bytes) -> Intent:
     return _intent_decoder.decode(data)
 
 
-def decode_intent_in_turns(data: bytes) -> Intent:
-    """The same; others may have their turns while a large value is copied."""
-    intent: Intent = unpacked(data, _intent_decoder)
-    return intent
-
-
 def encode_intent(intent: Intent) -> bytes:
     """An intent as the engine keeps it."""
-    return packed(intent) if len(intent.value or b"") > sliced.PIECE else _encoder.encode(intent)
+    return _encoder.encode(intent)
 
 
 def record_of(reader: Reader, anchor: bytes, txn: TxnId) -> Record | None:

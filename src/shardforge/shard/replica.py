@@ -27,7 +27,6 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.packing import packed
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
@@ -221,7 +220,9 @@ class Replica(GroupMember):
             if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
                 await asyncio.sleep(0)
             elif size > STEP_BYTES:
-                self._propose(proposals, await run_preemptible(packed, [proposal.command for proposal in proposals]))
+                data = encode([proposal.command for proposal in proposals])
+                await asyncio.sleep(0)
+                self._propose(proposals, data)
                 await asyncio.sleep(0)
             elif proposals:
                 self._propose(proposals, encode([proposal.command for proposal in proposals]))

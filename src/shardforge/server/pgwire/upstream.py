@@ -15,8 +15,7 @@ from typing import Final, Protocol, cast
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.scheduler.packing import packed
-from shardforge.scheduler.sliced import gathered
+from shardforge.scheduler.sliced import gathered, joined
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.control import FORGOTTEN, IGNORED, NEWS, PERMIT, TICKET
@@ -328,7 +327,8 @@ class Upstream(asyncio.Protocol):
 
     async def ask(self, step: Step, *, decides: bool = False) -> Encoded:
         """See `Leader`. Cancelled, it has the leader's work cancelled too, and ends when that has ended."""
-        body = await run_preemptible(packed, step, self._number()) if is_large(step) else self._number() + encode(step)
+        number, body = self._number(), encode(step)
+        body = await run_preemptible(joined, (number, body)) if is_large(step) else number + body
         if self.lost:
             raise LeaderLostError(asked=False)
         given_up, found = False, b""

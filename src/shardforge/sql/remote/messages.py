@@ -291,7 +291,6 @@ decode_resumed = msgspec.msgpack.Decoder(Restorable | bool | None).decode
 decode_numbers = msgspec.msgpack.Decoder(Numbers).decode
 decode_definitions = msgspec.msgpack.Decoder(Definitions).decode
 
-# These may hold large values (`packing`).
 STEP_DECODER: Final = msgspec.msgpack.Decoder(Step)
 VALUES_DECODER: Final = msgspec.msgpack.Decoder(Values)
 ROWS_DECODER: Final = msgspec.msgpack.Decoder(Rows)

@@ -12,7 +12,6 @@ from typing import Final
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, serialization_failure
 from shardforge.ids import NodeId
-from shardforge.scheduler.packing import packed, unpacked
 from shardforge.scheduler.sliced import PIECE, joined
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.sql.catalog import codec
@@ -224,7 +223,8 @@ class TransactionService:
         try:
             try:
                 if isinstance(step, memoryview):
-                    step = await run_preemptible(unpacked, step, STEP_DECODER)
+                    await asyncio.sleep(0)  # receiving it has taken a time slice
+                    step = STEP_DECODER.decode(step)
                 assert isinstance(step, Step), "it is decoded"
                 answer = await self.answer(step)
                 large = len(answer) > PIECE
@@ -313,7 +313,7 @@ class TransactionService:
         coordinator = session.instance.store.coordinator
         found = coordinator.newest_now(key)
         values = [found[1] if found is not None else await coordinator.read_latest(key)]
-        return _encoded(values, _size(values))
+        return encode(values)
 
     async def _admitted(self, step: Step) -> bool:
         """Take what the step carries: writes, the beginning of a statement, table locks.
@@ -398,11 +398,10 @@ class TransactionService:
             (strength, policy), keys = request.meaning(), request.keys
             alone = transaction.lock_now(keys[0], strength, policy) if _is_plain(request) else None
             held = [alone] if alone else await transaction.lock(keys, strength, policy)
-            size = _size([lock.value for lock in held])
-            return _encoded([(lock.granted, lock.changed, lock.value) for lock in held], size)
+            return encode([(lock.granted, lock.changed, lock.value) for lock in held])
         if isinstance(request, Read):
             values = await transaction.get_many(request.keys)
-            return _encoded(values, _size(values))
+            return encode(values)
         if isinstance(request, Scan):
             if request.limit is None:
                 rows = transaction.scan_spans(request.spans, reverse=request.reverse)
@@ -424,9 +423,9 @@ class TransactionService:
         size = 0
         async for chunk in rows:
             found += chunk
-            size += _size([value for _, value in chunk])
+            size += sum([len(value) for _, value in chunk])
             if len(found) >= PAGE_ROWS or size > PIECE:
-                return _encoded(Page(scan, found), size)
+                return encode(Page(scan, found))
         del self._scans[scan]
         return encode(Page(0, found))
 
@@ -461,15 +460,6 @@ class TransactionService:
             True,
             [_definition(kind, database, found.id, found) for kind, database, found in await catalog.read_all()],
         )
-
-
-def _size(values: Sequence[bytes | None]) -> int:
-    return sum([len(value) for value in values if value is not None])
-
-
-def _encoded(answer: object, size: int) -> bytes:
-    """An answer whose values have so many bytes."""
-    return encode(answer) if size <= PIECE else packed(answer)
 
 
 def _is_plain(request: Lock) -> bool:

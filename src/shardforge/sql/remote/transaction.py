@@ -16,9 +16,6 @@ from msgspec.msgpack import Decoder
 
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
-from shardforge.scheduler.packing import unpacked
-from shardforge.scheduler.sliced import PIECE
-from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.router import Router
 from shardforge.sql.remote import messages
@@ -183,7 +180,7 @@ class RemoteCoordinator(Coordinator):
         answer = await self.leader.ask(Step(Newest(key), self.position))
         if not answer:
             raise LeaderNeededError
-        values: messages.Values = await run_preemptible(unpacked, answer, VALUES_DECODER)
+        values: messages.Values = VALUES_DECODER.decode(answer)
         return values[0]
 
 
@@ -333,7 +330,7 @@ class RemoteTransaction(Transaction):
         if not answer:
             self.resume(wrote=False)
             raise LeaderNeededError
-        return decoder.decode(answer) if len(answer) <= PIECE else await run_preemptible(unpacked, answer, decoder)
+        return decoder.decode(answer)
 
     async def hold(self, *, queried: bool = False) -> None:
         """Let the leader know all that has happened so far: no statement begins. `queried`: see `Hold`."""

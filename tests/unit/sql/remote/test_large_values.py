@@ -35,7 +35,7 @@ async def test_a_large_commit_that_is_given_up_before_it_leaves_keeps_no_lock(mo
         client, other = await ready(both), await both.connect()
         await client.execute("BEGIN")
         await client.execute("UPDATE t SET s = repeat('x', $1) WHERE id = 1", 3 * sliced.PIECE)
-        monkeypatch.setattr(upstream, "packed", cancelled)
+        monkeypatch.setattr(upstream, "joined", cancelled)
         with pytest.raises(asyncpg.QueryCanceledError):
             await client.execute("COMMIT")
         assert await other.fetchval("UPDATE t SET v = 0 WHERE id = 1 RETURNING s", timeout=30) == "new"
