@@ -1,14 +1,12 @@
-"""Copies of large values, and looks through them, that do not keep the event loop.
+"""Work on long text and bytes, done in slices with a yield after each.
 
-A copy of 50 MB takes 25 ms, most of it for fresh memory. So one is made piece by piece, with a breath after each.
-Pieces of bytes are joined on a thread: CPython lets the interpreter go while it joins many bytes. Pieces of text are
-added to a text that nothing else refers to, which grows in place (`grown`).
+One copy, search or slice of a value is plain Python: it takes about half a millisecond for each megabyte. The functions
+here are for work that costs many times as much (converting, escaping, matching, splitting), or that would make several
+copies in a row. Done in one call on 50 MB, such work would silence the heartbeats and cause an election.
 
-    copies.part(body, start, end)       body[start:end]
-    copies.encoded(text)                text.encode()
-    copies.decoded(data)                data.decode()
-    copies.find(data, sought)           data.find(sought)
-    copies.changed(text, str.upper)     text.upper()
+    sliced.encoded(text)               text.encode()
+    sliced.changed(text, str.upper)    text.upper()
+    sliced.joined(pieces)              b"".join(pieces), on a thread: CPython releases the GIL for it
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ from itertools import chain
 from operator import itemgetter, methodcaller
 from typing import Any, Final
 
-from shardforge.scheduler.text_moves import LONG, filled
 from shardforge.scheduler.yielding import each, on_thread, yield_point
 
 PIECE: Final = 1 << 20
@@ -30,7 +27,6 @@ STRETCH: Final = 1 << 13
 """So many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
 """So many short texts are joined at once."""
-_SPACES: Final = "".join(filter(str.isspace, map(chr, range(0x3001))))
 
 
 def joined(pieces: Sequence[bytes]) -> bytes:
@@ -71,17 +67,6 @@ def gathered(pieces: Sequence[bytes], size: int) -> list[bytes]:
     return [data for data in found if data]
 
 
-def part(data: bytes, start: int, end: int) -> bytes:
-    """`data[start:end]`."""
-    if end - start <= PIECE:
-        return data[start:end]
-    pieces: list[bytes] = []
-    for at in range(start, end, PIECE):
-        pieces.append(data[at : min(at + PIECE, end)])
-        yield_point()
-    return joined(pieces)
-
-
 def encoded(text: str, errors: str = "strict") -> bytes:
     """`text.encode()`. Raises: UnicodeEncodeError, whose `object` is a piece of the text."""
     if len(text) <= PIECE:
@@ -94,28 +79,18 @@ def encoded(text: str, errors: str = "strict") -> bytes:
 
 
 def slices(data: Any, size: int) -> Iterator[Any]:
-    """Text, bytes or a sequence in slices of `size`, with a breath after each."""
+    """Text, bytes or a sequence in slices of `size`, with a yield after each."""
     for at in range(0, len(data), size):
         yield data[at : at + size]
         yield_point()
 
 
 def grown(pieces: Iterable[str]) -> str:
-    """`"".join(pieces)`, for an iterator that breathes. Each piece is freed as soon as it is added."""
-    found, left = "", _short(pieces)
-    for piece in left:
-        if len(found) + len(piece) >= LONG:
-            return filled(chain((found, piece), left))
+    """`"".join(pieces)`, for an iterator that yields. Each piece is freed as soon as it is added."""
+    found = ""
+    for piece in pieces:
         found += piece  # compiled, this is in place only where both are declared to be texts
     return found
-
-
-def _short(pieces: Iterable[str]) -> Iterator[str]:
-    for piece in pieces:
-        if len(piece) <= SMALL:
-            yield piece
-        else:
-            yield from slices(piece, PIECE)
 
 
 def changed(text: str, change: Callable[[str], str]) -> str:
@@ -132,19 +107,6 @@ def quoted(text: str, quote: Callable[[str], str]) -> str:
 def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:
     """`text.translate(table)`."""
     return changed(text, methodcaller("translate", table))
-
-
-def backwards(text: str) -> str:
-    """`text[::-1]`."""
-    if len(text) <= PIECE:
-        return text[::-1]
-    return grown(_backwards(text))
-
-
-def _backwards(text: str) -> Iterator[str]:
-    for end in range(len(text), 0, -PIECE):
-        yield text[max(end - PIECE, 0) : end][::-1]
-        yield_point()
 
 
 def decoded(data: bytes) -> str:
@@ -170,27 +132,6 @@ def _decoded(data: bytes) -> Iterator[str]:
         yield piece
         start = end
         yield_point()
-
-
-def cut(text: str, start: int, end: int) -> str:
-    """`text[start:end]`."""
-    if end - start <= PIECE or end - start == len(text):
-        return text[start:end]
-    return grown(_cut(text, start, end))
-
-
-def _cut(text: str, start: int, end: int) -> Iterator[str]:
-    for at in range(start, end, PIECE):
-        yield text[at : min(at + PIECE, end)]
-        yield_point()
-
-
-def section(value: Any, start: int, end: int) -> Any:
-    """`value[start:end]` of text or bytes; neither bound is negative."""
-    if len(value) <= PIECE:
-        return value[start:end]
-    end = min(end, len(value))
-    return cut(value, start, end) if isinstance(value, str) else part(value, start, end)
 
 
 def run_end(run: re.Pattern[str], text: str, start: int) -> int:
@@ -224,7 +165,7 @@ def left_stripped(value: Any, characters: Any) -> Any:
         start += len(piece) - kept
         if kept:
             break
-    return section(value, start, len(value))
+    return value[start:]
 
 
 def right_stripped(value: Any, characters: Any) -> Any:
@@ -236,7 +177,7 @@ def right_stripped(value: Any, characters: Any) -> Any:
     for end in range(len(value), 0, -size):
         start = max(end - size, 0)
         if kept := len(value[start:end].rstrip(characters)):
-            return section(value, 0, start + kept)
+            return value[: start + kept]
         yield_point()
     return value[:0]
 
@@ -246,26 +187,6 @@ def stripped(value: Any, characters: Any) -> Any:
     if (len(value) or 1) * len(characters) <= SMALL:
         return value.strip(characters)
     return right_stripped(left_stripped(value, characters), characters)
-
-
-def trimmed(text: str) -> str:
-    """`text.strip()`."""
-    return text.strip() if len(text) <= SMALL else str(stripped(text, _SPACES))
-
-
-def text_of(pieces: list[str]) -> str:
-    """`"".join(pieces)`. The list is emptied, so that a large first piece can grow in place."""
-    if sum(map(len, pieces)) <= PIECE:
-        found = "".join(pieces)
-    elif not all(map(str.isascii, pieces)):
-        found = grown(each(pieces))
-    else:
-        found = pieces.pop(0)
-        for piece in pieces:
-            found += piece
-            yield_point()
-    pieces.clear()
-    return found
 
 
 def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str:
@@ -288,7 +209,7 @@ def _are_short(texts: Sequence[str], separator: str) -> bool:
 
 
 def fields(text: str, separator: str) -> Iterator[list[str]]:
-    """`text.split(separator)` in portions, with a breath after each."""
+    """`text.split(separator)` in portions, with a yield after each."""
     start = 0
     while len(text) - start > SMALL:
         some = text[start : start + SMALL].split(separator)
@@ -297,8 +218,8 @@ def fields(text: str, separator: str) -> Iterator[list[str]]:
             yield some
             start += SMALL - len(rest)
         else:
-            end = find(text, separator, start)
-            yield [cut(text, start, len(text) if end < 0 else end)]
+            end = text.find(separator, start)
+            yield [text[start:] if end < 0 else text[start:end]]
             if end < 0:
                 return
             start = end + len(separator)
@@ -321,7 +242,7 @@ def replaced(text: str, old: str, new: str) -> str:
 
 
 def between(texts: Iterable[str], separator: str) -> Iterator[str]:
-    """The pieces of `separator.join(texts)`, with a breath after each text."""
+    """The pieces of `separator.join(texts)`, with a yield after each text."""
     before = ""
     for text in texts:
         yield before
@@ -341,46 +262,3 @@ def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
         start += size - left
         yield_point()
     yield text[start:].replace(old, new)
-
-
-def count(data: Any, sought: Any) -> int:
-    """`data.count(sought)`, for one character or byte."""
-    found = 0
-    for start in range(0, len(data), PIECE):
-        found += data.count(sought, start, start + PIECE)
-        yield_point()
-    return found
-
-
-def find(data: Any, sought: Any, start: int = 0) -> int:
-    """`data.find(sought, start)`, in text or bytes."""
-    total, more = len(data), len(sought) - 1
-    if more >= SMALL:
-        return _find_long(data, sought, start)
-    found: int
-    while total - start > PIECE:
-        found = data.find(sought, start, start + PIECE + more)
-        if found >= 0:
-            return found
-        start += PIECE
-        yield_point()
-    found = data.find(sought, start)
-    return found
-
-
-def _find_long(data: Any, sought: Any, start: int) -> int:
-    """Python reads all that is sought before each search. So its pieces are sought in turn, until all fit one place."""
-    at = fitting = 0
-    while start + len(sought) <= len(data):
-        if fitting == len(sought):
-            return start
-        piece = sought[at : at + SMALL]
-        if not data.startswith(piece, start + at):
-            found = find(data, piece, start + at)
-            if found < 0:
-                break
-            start, fitting = found - at, 0
-        fitting += len(piece)
-        at = (at + len(piece)) % len(sought)
-        yield_point()
-    return -1

@@ -191,20 +191,15 @@ LONG_TEXTS = {
     "changed": lambda text: sliced.changed(text, str.upper),
     "quoted": lambda text: sliced.quoted(text, repr),
     "translated": lambda text: sliced.translated(text, {120: 121}),
-    "backwards": sliced.backwards,
-    "cut": lambda text: sliced.cut(text, 1, len(text)),
     "enclosed": lambda text: sliced.enclosed("(", [text, "y"], text, ")"),
 }
 
 
 @pytest.mark.skipif(not COMPILED, reason="not the compiled build")
 @pytest.mark.parametrize("name", LONG_TEXTS)
-def test_a_long_text_grows_in_place(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_text_grows_in_place(name: str) -> None:
     """One that is copied for each piece is there twice for a moment, and takes the square of its length."""
     text = "x" * (16 * sliced.PIECE)
-    monkeypatch.setattr(
-        "shardforge.scheduler.text_moves._ROOM", len(LONG_TEXTS[name](text))
-    )  # untouched room would count
     tracemalloc.start()
     try:
         made = LONG_TEXTS[name](text)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hmac
 import random
-import sys
 import uuid
 from collections.abc import Callable
 from typing import Any
@@ -106,16 +105,10 @@ def test_only_the_beginning_of_a_unit_counts() -> None:
     assert extract.extract_date("MILLENNIUM" + HUGE, 0) == 2
 
 
-def test_a_long_part_is_found_at_its_first_place(monkeypatch: pytest.MonkeyPatch, pacer: Counting) -> None:
+def test_a_long_part_is_replaced_at_each_place(monkeypatch: pytest.MonkeyPatch, pacer: Counting) -> None:
     monkeypatch.setattr(sliced, "SMALL", 2)
     draw = random.Random(1)
     for _ in range(3000):
         whole, sought = ("".join(draw.choices("aaab", k=draw.randint(1, most))) for most in (40, 9))
-        assert sliced.find(whole, sought, 1) == whole.find(sought, 1), (whole, sought)
         assert sliced.replaced(whole, sought, "-") == whole.replace(sought, "-"), (whole, sought)
     assert pacer.breaths
-
-
-def test_every_kind_of_white_space_is_trimmed() -> None:
-    spaces = "".join(filter(str.isspace, map(chr, range(sys.maxunicode))))
-    assert sliced.trimmed(f"{spaces}{BLANKS}a b{spaces}") == "a b"

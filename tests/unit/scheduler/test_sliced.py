@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-from itertools import permutations
-
 import pytest
 
-from shardforge.scheduler import sliced, text_moves
+from shardforge.scheduler import sliced
 
 
 @pytest.fixture(autouse=True)
@@ -22,8 +19,6 @@ def test_text_and_bytes_become_each_other(text: str) -> None:
     data = text.encode()
     assert sliced.encoded(text) == data
     assert sliced.decoded(data) == text
-    for start in range(len(data)):
-        assert sliced.part(data, start, len(data) - 1) == data[start:-1]
 
 
 @pytest.mark.parametrize(
@@ -35,24 +30,6 @@ def test_what_is_no_text_fails_at_its_place(data: bytes) -> None:
     with pytest.raises(UnicodeDecodeError) as pieces:
         sliced.decoded(data)
     assert pieces.value.args == whole.value.args
-
-
-@pytest.mark.parametrize("pieces", list(permutations(["plain", "größe", "日本\ud800", "a😀"], 3)))
-def test_a_text_that_gets_wider_characters_is_the_same_as_any_other(pieces: tuple[str, ...], monkeypatch) -> None:
-    monkeypatch.setattr(text_moves, "_AT_ONCE", 2)
-    monkeypatch.setattr(text_moves, "_ROOM", 3)
-    monkeypatch.setattr(sliced, "LONG", 1)
-    made, whole = sliced.grown(pieces), "".join(pieces)
-    assert (made, hash(made), sys.getsizeof(made)) == (whole, hash(whole), sys.getsizeof(whole))
-    assert sys.getrefcount(made) == sys.getrefcount(whole)
-
-
-@pytest.mark.parametrize("letter", "aä日😀")
-def test_a_text_that_has_got_pages_of_its_own_is_the_same_as_any_other(letter: str) -> None:
-    pieces = [letter * 60_000, "b" * 60_000] * 20
-    made, whole = sliced.grown(pieces), "".join(pieces)
-    assert len(made) > text_moves.LONG
-    assert (made == whole, hash(made), sys.getsizeof(made)) == (True, hash(whole), sys.getsizeof(whole))
 
 
 def test_characters_are_exchanged_in_all_pieces() -> None:

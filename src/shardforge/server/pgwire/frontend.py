@@ -180,7 +180,7 @@ def _string(body: bytes, offset: int) -> tuple[str, int]:
     end = body.find(b"\0", offset)
     if end < 0:
         raise malformed("a string without its terminator")
-    return _text(sliced.part(body, offset, end)), end + 1
+    return _text(body[offset:end]), end + 1
 
 
 class Startup(NamedTuple):
@@ -282,7 +282,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
             end = at + length
             if end > len(body):
                 raise malformed("a parameter longer than its message")
-            values.append(sliced.part(body, at, end))
+            values.append(body[at:end])
             at = end
     except IndexError:
         raise malformed("a Bind message that ends early") from None
@@ -350,7 +350,7 @@ def read_function_call(body: bytes) -> FunctionCall:
                 continue
             if at + length > len(body):
                 raise malformed("an argument longer than its message")
-            arguments.append(sliced.part(body, at, at + length))
+            arguments.append(body[at : at + length])
             at += length
         (result_format,) = _COUNT.unpack_from(body, at)
     except struct.error:

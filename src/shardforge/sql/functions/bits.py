@@ -17,7 +17,7 @@ _OPPOSITE = str.maketrans("01", "10")
 implements("bitlength")(len)
 implements("bit_length(bit)")(len)
 implements("bitoctetlength")(lambda value: (len(value) + 7) // 8)
-implements("bit_bit_count")(lambda value: sliced.count(value, "1"))
+implements("bit_bit_count")(lambda value: value.count("1"))
 implements("bitposition")(lambda text, part: position_of(text, part) if text else 0)
 implements("bitnot")(lambda value: sliced.translated(value, _OPPOSITE))
 implements("bit")(lambda value, length, explicit: _fitted(bit_coercion, value, _possible(length), explicit))
@@ -56,7 +56,7 @@ def shifted_left(value: str, count: int) -> str:
     if count < 0:
         return shifted_right(value, -count)
     count = min(count, len(value))
-    return padded(sliced.cut(value, count, len(value)), count, "0", on_left=False)
+    return padded(value[count:], count, "0", on_left=False)
 
 
 @implements("bitshiftright")
@@ -65,7 +65,7 @@ def shifted_right(value: str, count: int) -> str:
     if count < 0:
         return shifted_left(value, -count)
     count = min(count, len(value))
-    return padded(sliced.cut(value, 0, len(value) - count), count, "0", on_left=True)
+    return padded(value[: len(value) - count], count, "0", on_left=True)
 
 
 def _checked(value: str, index: int) -> int:

@@ -48,12 +48,12 @@ def joined(parts: Sequence[str]) -> str:
 
 
 def _without_declaration(text: str) -> str:
-    start = sliced.find(text, "<?xml")
+    start = text.find("<?xml")
     while start >= 0:
         if (end := declaration_end(text, start)) > start:
-            return _both(sliced.cut(text, 0, start), sliced.cut(text, end, len(text)))
+            return _both(text[:start], text[end:])
         yield_point()
-        start = sliced.find(text, "<?xml", start + 1)
+        start = text.find("<?xml", start + 1)
     return text
 
 
@@ -116,7 +116,7 @@ implements("xmltotext")(str)
 @implements("xmlcomment")
 def xmlcomment(text: str) -> str:
     """A comment. Raises: 2200S."""
-    if sliced.find(text, "--") >= 0 or text.endswith("-"):
+    if text.find("--") >= 0 or text.endswith("-"):
         raise QueryError("invalid XML comment", "2200S")
     return sliced.enclosed("<!--", [text], "", "-->")
 

@@ -19,7 +19,6 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.scheduler.sliced import text_of
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse.constants import LITERALS_MAX
 
@@ -134,7 +133,7 @@ class Marked(NamedTuple):
         for place, mark in places:
             pieces += [text[done:place], self.lists[mark].text]
             done = place + len(mark)
-        return whole, text_of([*pieces, text[done:]])
+        return whole, "".join([*pieces, text[done:]])
 
 
 _PLACES: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})

@@ -323,7 +323,7 @@ def _received(data: bytes, at: int, count: int, receive_element: Receive) -> Ite
             continue
         if at + length > len(data):
             raise cut_short()
-        yield receive_element(sliced.part(data, at, at + length))
+        yield receive_element(data[at : at + length])
         at += length
     if at != len(data):
         raise bad_binary()

@@ -24,8 +24,8 @@ _NOT_HEXADECIMAL = re.compile("[^0-9a-fA-F]")
 def parse_bits(text: str) -> str:
     """bit_in and varbit_in: digits, or hexadecimal ones after an X."""
     if text[:1] in ("x", "X"):
-        return sliced.changed(sliced.cut(text, 1, len(text)), _from_hexadecimal)
-    return sliced.changed(sliced.cut(text, 1, len(text)) if text[:1] in ("b", "B") else text, _from_binary)
+        return sliced.changed(text[1:], _from_hexadecimal)
+    return sliced.changed(text[1:] if text[:1] in ("b", "B") else text, _from_binary)
 
 
 def _from_hexadecimal(digits: str) -> str:
@@ -59,8 +59,8 @@ def _receive(data: bytes) -> str:
         raise cut_short()
     if len(data) > 4 + size:
         raise bad_binary()
-    pieces = sliced.slices(sliced.part(data, 4, len(data)), sliced.STRETCH)
-    return sliced.cut(sliced.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces), 0, length)
+    pieces = sliced.slices(data[4:], sliced.STRETCH)
+    return sliced.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces)[:length]
 
 
 def _send(value: str) -> bytes:

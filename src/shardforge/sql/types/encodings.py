@@ -13,7 +13,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, NoReturn
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.sliced import PIECE, changed, decoded, encoded, find, grown, joined, slices, translated
+from shardforge.scheduler.sliced import PIECE, changed, decoded, encoded, grown, joined, slices, translated
 from shardforge.scheduler.yielding import yield_point
 
 if TYPE_CHECKING:
@@ -184,7 +184,7 @@ def decode(data: bytes, encoding: str = UTF8) -> str:
     except UnicodeDecodeError as error:
         wrong: bytes = error.object
         raise _undecodable(encoding, wrong[error.start : error.start + CHARACTER_BYTES_MAX]) from None
-    if find(text, "\0") >= 0:
+    if text.find("\0") >= 0:
         raise not_text(encoding, b"\0")
     return translated(text, _translation(encoding, reading=True)) if encoding in _DIFFERENT else text
 

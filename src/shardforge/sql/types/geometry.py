@@ -146,7 +146,7 @@ class _Reader:
 
     def is_last_opening(self) -> bool:
         """Whether it goes on with an opening parenthesis, and no other one follows."""
-        return self.next_is("(") and sliced.find(self.text, "(", self.at + 1) < 0
+        return self.next_is("(") and self.text.find("(", self.at + 1) < 0
 
     def close(self, other: str) -> None:
         """Go on behind a closing parenthesis, or behind another mark that may stand for it, and the blanks there."""
@@ -209,7 +209,7 @@ class _Reader:
 
     def count(self) -> int:
         """How many points there are, by their commas."""
-        commas = sliced.count(self.text, ",")
+        commas = self.text.count(",")
         if commas % 2 == 0:
             raise self.failure()
         return (commas + 1) // 2

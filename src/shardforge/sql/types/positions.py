@@ -44,7 +44,7 @@ def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
             raise invalid_input("pg_snapshot", text)
         return int(digits)
 
-    listed = sliced.cut(text, bounds.end(), len(text) - text.endswith(","))
+    listed = text[bounds.end() : len(text) - text.endswith(",")]
     running = frozen(map(number, sliced.split(listed, ","))) if bounds.end() < len(text) else ()
     return int(bounds[1]), int(bounds[2]), running
 

@@ -198,7 +198,7 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
     assert match is not None, "it may be empty"
     if match.end() >= len(text) or text[match.end()] not in ",)]":
         raise _malformed(text, "Unexpected end of input.")
-    written = sliced.cut(text, at, match.end())
+    written = text[at : match.end()]
     return (_unquoted(written) if written else None), match.end()
 
 
@@ -275,7 +275,7 @@ def _parts(text: str) -> Iterator[str]:
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
             yield_point()
-            yield sliced.stripped(sliced.cut(text, at, part.end()), _SPACE)
+            yield sliced.stripped(text[at : part.end()], _SPACE)
             at = part.end()
             if text.startswith("}", at):
                 break
@@ -302,7 +302,7 @@ def _pieces(data: bytes, at: int, count: int) -> Sequence[bytes]:
         at += 4 + length
         if length < 0 or len(data) < at:
             raise cut_short()
-        found.append(sliced.part(data, at - length, at))
+        found.append(data[at - length : at])
     if at != len(data):
         raise bad_binary()
     return found

@@ -49,7 +49,7 @@ def _too_long(type_name: str, length: int) -> QueryError:
 
 
 def _loses_more_than_blanks(value: str, length: int) -> bool:
-    return sliced.count(value, " ") - value.count(" ", 0, length) < len(value) - length
+    return value.count(" ") - value.count(" ", 0, length) < len(value) - length
 
 
 def varchar_coercion(typmod: int, explicit: bool) -> Coercion:

@@ -311,7 +311,7 @@ def _vector_receiver(settings: TypeSettings) -> Receive:
                 end = data.index(b"\0", at)
                 (places,) = struct.unpack_from("!H", data, end + 1)
                 raw = struct.unpack_from(f"!{places}H", data, end + 3)
-                yield read(sliced.part(data, at, end)), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
+                yield read(data[at:end]), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
                 at = end + 3 + 2 * places
         except (struct.error, ValueError):
             raise bad_binary() from None

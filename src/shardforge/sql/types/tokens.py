@@ -42,17 +42,17 @@ def _words(text: str) -> Iterator[str]:
     end = 0
     while (start := behind_blanks(text, end)) < len(text):
         end = sliced.run_end(_WORD, text, start)
-        yield sliced.cut(text, start, end)
+        yield text[start:end]
         yield_point()
 
 
 def quoted_name(text: str, at: int) -> tuple[str | None, int]:
     """The name whose opening double quote is at a place, and the place behind it; None if it is not closed."""
-    end = sliced.find(text, '"', at + 1)
+    end = text.find('"', at + 1)
     while end >= 0 and text.startswith('"', end + 1):
         yield_point()
-        end = sliced.find(text, '"', end + 2)
-    return (None, at) if end < 0 else (sliced.replaced(sliced.cut(text, at + 1, end), '""', '"'), end + 1)
+        end = text.find('"', end + 2)
+    return (None, at) if end < 0 else (sliced.replaced(text[at + 1 : end], '""', '"'), end + 1)
 
 
 class TokenPattern:
@@ -81,16 +81,16 @@ class TokenPattern:
             found = _token(self._patient.search, text, at)
             if found is None:
                 break
-            made += sliced.cut(text, at, found.start())
+            made += text[at : found.start()]
             made += replacement(found)
             at = found.end()
-        rest = sliced.cut(text, at, len(text))
-        return sliced.text_of([made, rest]) if made else rest
+        rest = text[at:]
+        return made + rest
 
 
 def group_of(found: re.Match[str], number: int) -> str:
-    """`found[number] or ""`, which may be long."""
-    return sliced.cut(found.string, *found.span(number))
+    """The text of a group; empty if it took no part in the match."""
+    return found[number] or ""
 
 
 def _token(method: Callable[..., Any], text: str, at: int) -> Any:

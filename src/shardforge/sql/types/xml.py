@@ -29,7 +29,7 @@ def declaration_end(text: str, start: int = 0) -> int:
     """Behind the declaration that begins at a place; that place if none does."""
     if _DECLARATION.match(text, start) is None:
         return start
-    end = sliced.find(text, ">", start)
+    end = text.find(">", start)
     return end + 1 if end > 0 and text[end - 1] == "?" else start
 
 
@@ -37,7 +37,7 @@ def _has_doctype(text: str, at: int) -> bool:
     """Whether a DOCTYPE comes next, perhaps behind comments and processing instructions."""
     while text.startswith(("<!--", "<?"), at := sliced.run_end(_SPACE, text, at)):
         closing = "?>" if text.startswith("<?", at) else "-->"
-        end = sliced.find(text, closing, at + 2)
+        end = text.find(closing, at + 2)
         if end < 0:
             return False
         at = end + len(closing)
@@ -102,7 +102,7 @@ def parse_xml(text: str, *, document: bool = False) -> str:
     end = declaration_end(text)
     if not end:
         return text
-    return sliced.enclosed(declaration(*declared(text)), [sliced.cut(text, end, len(text))], "", "")
+    return sliced.enclosed(declaration(*declared(text)), [text[end:]], "", "")
 
 
 def declared(text: str) -> tuple[str, str]:

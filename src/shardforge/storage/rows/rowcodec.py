@@ -211,7 +211,7 @@ class _Decoding:
                 values[slot] = from_packed(values[slot])
             for start, end, decode_value in self._variables:
                 at = values[start] if start >= 0 else self._first_byte
-                values.append(decode_value(sliced.part(data, at, values[end])))
+                values.append(decode_value(data[at : values[end]]))
             values += self._extras
             return self._ordered(values)
         except (struct.error, ValueError, ArithmeticError) as error:
@@ -226,7 +226,7 @@ class _Decoding:
                 values.append(None)
             else:
                 at = values[start] if start >= 0 else self._first_byte
-                values.append(decode_value(sliced.part(data, at, values[end])))
+                values.append(decode_value(data[at : values[end]]))
         values += self._extras
         for position, slot in self._fixed_slots:
             if nulls >> position & 1:

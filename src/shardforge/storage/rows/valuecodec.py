@@ -451,7 +451,7 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
             start = _COUNT.unpack_from(data, at + 4 * (first - 1))[0] if first else 0
             items = []
             for i, end in enumerate(struct.unpack_from(f"<{some}I", data, at + 4 * first)):
-                items.append(None if bitmap >> i & 1 else decode_item(sliced.part(data, body + start, body + end)))
+                items.append(None if bitmap >> i & 1 else decode_item(data[body + start : body + end]))
                 start = end
                 yield_point()
             return items

@@ -41,7 +41,7 @@ def split_name(text: str) -> list[str]:
             part, i = quoted_name(text, i)
         else:
             start, i = i, sliced.run_end(_BARE, text, i)
-            part = sliced.changed(sliced.cut(text, start, i), str.lower)
+            part = sliced.changed(text[start:i], str.lower)
         if not part:
             raise QueryError("invalid name syntax", "42602")
         parts.append(abridged(part))
@@ -117,15 +117,15 @@ def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
 
 def _name_and_rest(text: str) -> tuple[str, str]:
     """What stands before the first left parenthesis, and behind it."""
-    at = sliced.find(text, "(")
-    return (text, "") if at < 0 else (sliced.cut(text, 0, at), sliced.trimmed(sliced.cut(text, at + 1, len(text))))
+    at = text.find("(")
+    return (text, "") if at < 0 else (text[:at], text[at + 1 :].strip())
 
 
 def _procedure(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     if not rest.endswith(")"):
         raise QueryError("expected a left parenthesis", "22P02")
-    inner = sliced.trimmed(sliced.cut(rest, 0, len(rest) - 1))
+    inner = rest[: len(rest) - 1].strip()
     types = frozen(_type(shared, part) for part in sliced.split(inner, ",")) if inner else ()
     for row in _functions(shared, split_name(name)):
         if row.proargtypes == types:
@@ -141,7 +141,7 @@ def _check_schema(shared: Shared, name: str) -> None:
 
 def _operators(text: str) -> Sequence[pgdata.OperatorRow]:
     """The operators that a name may mean. All are in pg_catalog."""
-    schema, _, name = abridged(sliced.trimmed(text)).rpartition(".")
+    schema, _, name = abridged(text.strip()).rpartition(".")
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
 
 
@@ -159,8 +159,8 @@ def _operator(shared: Shared, text: str) -> int:
 
 def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
-    operands = sliced.split(sliced.cut(rest, 0, len(rest) - rest.endswith(")")), ",")
-    wanted = frozen(0 if sliced.trimmed(part)[:5].lower() == "none" else _type(shared, part) for part in operands)
+    operands = sliced.split(rest[: len(rest) - rest.endswith(")")], ",")
+    wanted = frozen(0 if part.strip()[:5].lower() == "none" else _type(shared, part) for part in operands)
     for row in _operators(name):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
@@ -192,7 +192,7 @@ def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Sha
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.silent or shared.catalog is None:
-            return own(abridged(sliced.trimmed(text)))
+            return own(abridged(text.strip()))
         return object_named(shared.catalog, kind, split_name(text), shared.env.search_path).id
 
     return look_up

@@ -79,7 +79,7 @@ def _fields(text: str, delimiter: str) -> Iterator[str]:
         return
     start = 0
     for field in sliced.split(lower(text), lower(delimiter)):
-        yield sliced.cut(text, start, start + len(field))
+        yield text[start : start + len(field)]
         start += len(field) + len(delimiter)
 
 

@@ -39,7 +39,7 @@ def words_of(text: str) -> Iterator[str]:
         return
     while (start := sliced.run_end(_BETWEEN, text, end)) < len(text):
         end = sliced.run_end(_IN_WORD, text, start)
-        yield sliced.cut(text, start, end)
+        yield text[start:end]
         yield_point()
 
 

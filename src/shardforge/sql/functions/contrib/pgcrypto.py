@@ -195,7 +195,7 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     fill = plain[-1] if plain else 0
     if not 0 < fill <= block or plain[-fill:] != bytes([fill]) * fill:
         raise QueryError("decrypt error: Decryption failed", "39000")
-    return sliced.part(plain, 0, len(plain) - fill)
+    return plain[: len(plain) - fill]
 
 
 # ---------------------------------------------------------------- random

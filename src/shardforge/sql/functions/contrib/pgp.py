@@ -192,5 +192,5 @@ def armor_headers(text: str) -> Iterator[tuple[str, str]]:
     """(key, value) of each header. Raises: 39000."""
     headers = _armored(text)[0]
     for line in headers.splitlines() if len(headers) <= sliced.SMALL else filter(None, sliced.split(headers, "\n")):
-        at = sliced.find(line, ": ")
-        yield (line, "") if at < 0 else (sliced.cut(line, 0, at), sliced.cut(line, at + 2, len(line)))
+        at = line.find(": ")
+        yield (line, "") if at < 0 else (line[:at], line[at + 2 :])

@@ -221,7 +221,7 @@ def _protected(body: bytes, session: _Session) -> bytes:
     checked = whole.take(whole.left - 20)
     if not (hmac.compare_digest(digest_of(_SHA1, checked).digest(), whole.rest()) and checked.endswith(_CHECK)):
         raise corrupt()
-    return sliced.part(checked, cipher.block_size + 2, len(checked) - len(_CHECK))
+    return checked[cipher.block_size + 2 : len(checked) - len(_CHECK)]
 
 
 def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:

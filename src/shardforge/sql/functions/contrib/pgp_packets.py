@@ -49,7 +49,7 @@ class Reader:
         if not 0 <= size <= self.left:
             raise corrupt()
         self.at += size
-        return sliced.part(self.data, self.at - size, self.at)
+        return self.data[self.at - size : self.at]
 
     def rest(self) -> bytes:
         """All bytes that are left."""

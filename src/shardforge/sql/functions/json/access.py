@@ -20,13 +20,13 @@ from shardforge.sql.types.values import Array
 
 
 def _slice(text: str, node: Node | None) -> str | None:
-    return None if node is None else sliced.cut(text, node.start, node.end)
+    return None if node is None else text[node.start : node.end]
 
 
 def _plain(text: str, node: Node | None) -> str | None:
     if node is None or node.kind == "null":
         return None
-    return node.text if node.kind == "string" else sliced.cut(text, node.start, node.end)
+    return node.text if node.kind == "string" else text[node.start : node.end]
 
 
 def _member(node: Node, key: str) -> Node | None:
@@ -119,7 +119,7 @@ def _elements(text: str, function: str) -> Sequence[Node]:
 @implements("json_array_elements")
 def array_elements(text: str) -> Iterator[str]:
     """Each element."""
-    return (sliced.cut(text, n.start, n.end) for n in _elements(text, "json_array_elements"))
+    return (text[n.start : n.end] for n in _elements(text, "json_array_elements"))
 
 
 @implements("json_array_elements_text")
@@ -140,7 +140,7 @@ def _fields(text: str) -> Sequence[tuple[str, Node]]:
 @implements("json_each")
 def each(text: str) -> Iterator[tuple[str, str]]:
     """Each key and value."""
-    return ((name, sliced.cut(text, n.start, n.end)) for name, n in _fields(text))
+    return ((name, text[n.start : n.end]) for name, n in _fields(text))
 
 
 @implements("json_each_text")
@@ -166,7 +166,7 @@ def _stripped(text: str, node: Node) -> str:
         return sliced.enclosed("{", parts, ",", "}")
     if node.kind == "array":
         return sliced.enclosed("[", frozen(_stripped(text, item) for item in node.items), ",", "]")
-    return quote(node.text) if node.kind == "string" else sliced.cut(text, node.start, node.end)
+    return quote(node.text) if node.kind == "string" else text[node.start : node.end]
 
 
 @implements("json_strip_nulls")

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
@@ -82,7 +81,7 @@ class _TextItem:
         return len(self._node.items)
 
     def json(self) -> str:
-        return sliced.cut(self._document, self._node.start, self._node.end)
+        return self._document[self._node.start : self._node.end]
 
     def text(self) -> str:
         return self._node.text if self.kind == "string" else self.json()

@@ -76,7 +76,7 @@ class Match:
 
     def __getitem__(self, group: int, /) -> str | None:
         begin, end = self._spans[group]
-        return None if begin < 0 else sliced.cut(self._text, begin, end)
+        return None if begin < 0 else self._text[begin:end]
 
 
 class Subject:

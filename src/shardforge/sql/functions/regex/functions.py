@@ -160,7 +160,7 @@ def regexp_substr(text: str, pattern: str, start: int = 1, n: int = 1, flags: st
         raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
     regex = compile_regex(pattern, _without_global(flags, "regexp_substr()"))
     span = _nth_span(regex, text, start, n, group)
-    return None if span is None else sliced.cut(text, *span)
+    return None if span is None else text[span[0] : span[1]]
 
 
 @implements("textregexsubstr")
@@ -188,17 +188,17 @@ _REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for
 def _parts(replacement: str) -> Iterator[str | int]:
     """Its plain texts, and the numbers of the submatches between them: 0 for the whole match."""
     done = at = 0
-    while (at := sliced.find(replacement, "\\", at)) >= 0:
+    while (at := replacement.find("\\", at)) >= 0:
         meant = _REFERENCES.get(replacement[at + 1 : at + 2])
         if meant is not None:
             if done < at:
-                yield sliced.cut(replacement, done, at)
+                yield replacement[done:at]
             yield meant
             done = at + 2
         at += 2
         yield_point()
     if done < len(replacement):
-        yield sliced.cut(replacement, done, len(replacement))
+        yield replacement[done:]
 
 
 @lru_cache(maxsize=64)
@@ -215,7 +215,7 @@ def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> 
     for count, found in enumerate(regex.matches(text, start, captures=captures), 1):
         if n and count < n:
             continue
-        yield sliced.cut(text, done, found.start())
+        yield text[done : found.start()]
         for part in template:
             if isinstance(part, str):
                 yield part
@@ -224,7 +224,7 @@ def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> 
         done = found.end()
         if n:
             break
-    yield sliced.cut(text, done, len(text))
+    yield text[done:]
 
 
 @implements("textregexreplace", "textregexreplace_noopt")
@@ -282,6 +282,6 @@ def _split(regex: Regex, text: str) -> Iterator[str]:
         # Degenerate matches at the ends of the text, or where the last match ended, split nothing.
         if begin == end and (begin >= len(text) or end <= done):
             continue
-        yield sliced.cut(text, done, begin)
+        yield text[done:begin]
         done = end
-    yield sliced.cut(text, done, len(text))
+    yield text[done:]

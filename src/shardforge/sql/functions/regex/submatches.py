@@ -18,7 +18,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Final
 
-from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.regex.engines import Backtracking, Linear, Span, Subject, linear, too_complex
 from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
@@ -210,8 +209,7 @@ class Dissection:
         text, size = self._subject.text, last - first
         # Copies in a row are equal to themselves, shifted by one copy.
         return not count or (
-            text.startswith(sliced.cut(text, first, last), begin)
-            and text.startswith(sliced.cut(text, begin, end - size), begin + size)
+            text.startswith(text[first:last], begin) and text.startswith(text[begin : end - size], begin + size)
         )
 
     def _repeats(self, tree: Tree, begin: int, end: int) -> bool:

@@ -35,7 +35,7 @@ def like_matcher(pattern: str) -> Matcher:
     match more. So a text is read once, however many % there are.
     """
     if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
-        return _unfinished(sliced.cut(pattern, 0, len(pattern) - 1))
+        return _unfinished(pattern[: len(pattern) - 1])
     pieces = Pile([_Piece()])
     for part in _PARTS.finditer(pattern):
         yield_point()
@@ -104,7 +104,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
         return lambda text: text.startswith(head)
     if len(inner) == 1 and not head and not tail:
         only = inner[0]
-        return lambda text: only in text if len(text) <= sliced.PIECE else sliced.find(text, only) >= 0
+        return lambda text: only in text
     begin, rest = len(head), len(tail)
 
     def match(text: str) -> bool:
@@ -112,7 +112,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
         if at > end or not text.startswith(head) or not text.endswith(tail):
             return False
         for part in inner:
-            at = text.find(part, at, end) if end <= sliced.PIECE else sliced.find(text, part, at)
+            at = text.find(part, at, end)
             if not 0 <= at <= end - len(part):
                 return False
             at += len(part)

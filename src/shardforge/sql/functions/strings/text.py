@@ -79,7 +79,7 @@ def octet_length(text: str) -> int:
 
 implements("textlen")(len)
 implements("bit_length(text)")(lambda text: 8 * octet_length(text))
-implements("text_reverse")(sliced.backwards)
+implements("text_reverse")(lambda text: text[::-1])
 
 
 @implements("repeat")
@@ -94,7 +94,7 @@ def cycled(text: AnyStr, length: int) -> Iterator[AnyStr]:
     """The first `length` characters or bytes of the endlessly repeated text, in pieces with a breath after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):
-        yield from sliced.slices(sliced.section(block, 0, length - at), PIECE)
+        yield from sliced.slices(block[: length - at], PIECE)
 
 
 @implements("ascii")
@@ -131,14 +131,14 @@ def substring(value: Any, start: int, length: int) -> Any:
     if length < 0:
         raise QueryError("negative substring length not allowed", "22011")
     first, end = start - 1 if start > 0 else 0, start + length - 1 if start + length > 0 else 0
-    return value[first:end] if length <= PIECE else sliced.section(value, first, end)
+    return value[first:end]
 
 
 @implements("text_substr_no_len", "bytea_substr_no_len", "bitsubstr_no_len")
 def rest_from(value: Any, start: int) -> Any:
     """The string from a position on."""
     first = start - 1 if start > 0 else 0
-    return value[first:] if len(value) <= PIECE else sliced.section(value, first, len(value))
+    return value[first:]
 
 
 @implements("textoverlay", "byteaoverlay", "bitoverlay")
@@ -151,7 +151,7 @@ def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
         raise QueryError("integer out of range", "22003")
     if len(value) + len(replacement) <= PIECE:
         return value[: start - 1] + replacement + value[max(end - 1, 0) :]
-    return _in_a_row(sliced.section(value, 0, start - 1), replacement, rest_from(value, end))
+    return _in_a_row(value[: start - 1], replacement, rest_from(value, end))
 
 
 implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
@@ -162,7 +162,7 @@ implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
 @implements("textpos", "byteapos")
 def position_of(value: Any, part: Any) -> int:
     """Where a part begins, from 1; 0 when it is not there."""
-    found: int = value.find(part) if len(value) <= PIECE else sliced.find(value, part)
+    found: int = value.find(part)
     return found + 1
 
 
@@ -172,7 +172,7 @@ implements("text_starts_with")(lambda text, prefix: text.startswith(prefix))
 @implements("text_left")
 def left(text: str, count: int) -> str:
     """The first characters; all but the last ones when `count` is negative."""
-    return text[:count] if len(text) <= PIECE else sliced.cut(text, *slice(count).indices(len(text))[:2])
+    return text[:count]
 
 
 @implements("text_right")
@@ -180,7 +180,7 @@ def right(text: str, count: int) -> str:
     """The last characters; all but the first ones when `count` is negative."""
     if not count:
         return ""
-    return text[-count:] if len(text) <= PIECE else sliced.cut(text, *slice(-count, None).indices(len(text))[:2])
+    return text[-count:]
 
 
 @implements("split_part")
@@ -341,13 +341,13 @@ def unistr(text: str) -> str:
 
 def _unescaped(text: str) -> Iterator[str]:
     at = high = 0
-    while (start := sliced.find(text, "\\", at)) >= 0:
+    while (start := text.find("\\", at)) >= 0:
         yield_point()
         match = _UNICODE_ESCAPE.match(text, start)
         assert match is not None, "all after the backslash is optional"
         if high and start > at:
             raise _odd_surrogate()
-        yield sliced.cut(text, at, start)
+        yield text[at:start]
         at = match.end()
         digits = match[2] or match[3] or match[4] or match[5]
         code = ord("\\") if match[1] else _code_point(digits)
@@ -360,7 +360,7 @@ def _unescaped(text: str) -> Iterator[str]:
         high = 0
     if high:
         raise _odd_surrogate()
-    yield sliced.cut(text, at, len(text))
+    yield text[at:]
 
 
 def _odd_surrogate() -> QueryError:

@@ -89,7 +89,7 @@ def _in_double_quotes(name: str) -> str:
 def quote_literal(text: str) -> str:
     """The text as a literal; with a backslash in it, in the E'' form."""
     if len(text) > STRETCH:
-        return sliced.enclosed("E" * (sliced.find(text, "\\") >= 0), [sliced.quoted(text, _in_quotes)], "", "")
+        return sliced.enclosed("E" * (text.find("\\") >= 0), [sliced.quoted(text, _in_quotes)], "", "")
     return "E" + _in_quotes(text) if "\\" in text else _in_quotes(text)
 
 
@@ -210,14 +210,14 @@ class _Formatter:
 
     def _pieces(self, template: str) -> Iterator[str]:
         at = 0
-        while (start := sliced.find(template, "%", at)) >= 0:
+        while (start := template.find("%", at)) >= 0:
             match = _LONG_SPECIFIER.match(template, start)
             assert match is not None, "all after the percent sign is optional"
-            yield sliced.cut(template, at, start)
+            yield template[at:start]
             yield self._replace(match)
             at = match.end()
             yield_point()
-        yield sliced.cut(template, at, len(template))
+        yield template[at:]
 
     def _take(self, position: str | None) -> int:
         if position is not None:
@@ -308,7 +308,7 @@ def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
         return part, end
     end = sliced.run_end(_IDENTIFIER, text, at)
     if end > at and text[at] not in "0123456789$":
-        return folded(sliced.cut(text, at, end)), end
+        return folded(text[at:end]), end
     if after_dot:
         raise _invalid_identifier(text, 'No valid identifier after ".".')
     if text[at : at + 1] == ".":

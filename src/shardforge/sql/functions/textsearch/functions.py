@@ -14,7 +14,6 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError, abridged
-from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
@@ -323,7 +322,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
     while part := _WEB_OPERAND.match(text, at):
         yield_point()
         before, phrase, word = (group_of(part, number) for number in (1, 2, 3))
-        minuses = sliced.count(before, "-")
+        minuses = before.count("-")
         negations = minuses if minuses <= _NEGATIONS_MAX else minuses % 2
         at, count = part.end(), count + 2 + negations
         check_query_size(count - 1)

@@ -172,7 +172,7 @@ def tokens(text: str) -> Iterator[Token]:
     if letters.interpreter_agrees(text):
         return _tokens(text)
     found = _tokens(letters.without_newer(text))
-    return (token._replace(text=sliced.cut(text, token.start, token.end)) for token in found)
+    return (token._replace(text=text[token.start : token.end]) for token in found)
 
 
 def _tokens(text: str) -> Iterator[Token]:
@@ -195,7 +195,7 @@ def _tokens(text: str) -> Iterator[Token]:
                 at, hidden = start, True
                 break
             elif form == "comment":
-                end = sliced.find(text, "-->", at)
+                end = text.find("-->", at)
                 if end < 0:
                     at, comments = start, False  # no other one has an end
                 else:

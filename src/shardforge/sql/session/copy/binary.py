@@ -141,7 +141,7 @@ class BinaryReader:
                 continue
             if position + length > end:
                 return None
-            fields.append(sliced.part(data, position, position + length))
+            fields.append(data[position : position + length])
             position += length
         return fields, position
 

@@ -20,7 +20,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import TransactionError, serialization_failure
-from shardforge.scheduler.sliced import count
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
 from shardforge.sql.bulk.workers import Work
@@ -248,7 +247,7 @@ class _Load:
 
     async def take(self, data: bytes, *, final: bool) -> bytes | None:
         """Store rows. What is returned is left for somebody else, with all that follows."""
-        numbers = await self._numbers.draw(count(data, b"\n") + final)
+        numbers = await self._numbers.draw(data.count(b"\n") + final)
         found: Progress = await self._work.call("feed", data, final, numbers, kind=Progress)
         left = found.left or None
         if found.full or ((found.done or left) and found.rows):

@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Sequence
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.sliced import count
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Reading, Sent
 from shardforge.sql.bulk.workers import Work, Workers
@@ -88,7 +87,7 @@ class EncodedRows:
         """Read the next bytes, and begin to store them. What is returned is for `rows`, with all that follows."""
         if self._ended:
             return None
-        wanted = count(data, b"\n") + final
+        wanted = data.count(b"\n") + final
         numbers = await self._numbers.draw(wanted)
         if self._numbered and wanted:
             numbers[ROWID_COLUMN] = [(await self._sequences.rowid_block(self._storage, wanted), 1, wanted)]

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.sliced import cut, joined, text_of
+from shardforge.scheduler.sliced import joined
 from shardforge.sql.bulk.escapes import has_numbers, unescaped, unescaped_bytes
 from shardforge.sql.session.copy.format import CopyFormat, Field
 from shardforge.sql.session.copy.lines import bad_format
@@ -122,9 +122,9 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
                     at = end + 1
                 else:
                     end = stretch_end(outside_one, line, at, quote)
-                    pieces.append(cut(line, at, end))
+                    pieces.append(line[at:end])
                     at = end
-            fields.append((text_of(pieces), quoted))
+            fields.append(("".join(pieces), quoted))
             if at == len(line):
                 return fields
             at += 1

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.sliced import find
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.encodings import UTF8, encode
 
@@ -118,7 +117,7 @@ def _csv_out(field: Field, offset: int, form: CopyFormat, *, alone: bool) -> str
 
 def _is_quoted(field: str, offset: int, form: CopyFormat, *, alone: bool) -> bool:
     forced = form.force_quote is None or offset in form.force_quote or field == form.null
-    special = any(find(field, c) >= 0 for c in (form.delimiter, form.quote, "\n", "\r"))
+    special = any(field.find(c) >= 0 for c in (form.delimiter, form.quote, "\n", "\r"))
     return forced or special or (alone and field == "\\.")
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.scheduler.sliced import count
 from shardforge.sql.bulk.messages import Encoded
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.execute import ExecContext, Executable
@@ -250,7 +249,7 @@ class CopyIn:
         number = self._line + offset + 1
         if self._form.csv:
             inner = self._inner_end()
-            number += sum(count(line, inner) for line in self._held[: offset + 1])
+            number += sum(line.count(inner) for line in self._held[: offset + 1])
         return number
 
     def _inner_end(self) -> str:

@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.sliced import cut, find, text_of
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.session.copy.format import CopyFormat
 from shardforge.sql.session.copy.long import stretch_end
@@ -100,7 +99,7 @@ class LineReader:
         broken = self._decoder.failure
         if self._size < self._due and not final and broken is None:
             return []
-        held = text_of(self._pieces)
+        held = "".join(self._pieces)
         lines, rest = self._cut(held, final=final and broken is None)
         self._pieces, self._size, self._due = [rest], len(rest), 2 * len(rest)
         if broken is not None:
@@ -144,7 +143,7 @@ class LineReader:
 
     def _first_end(self, text: str, *, final: bool) -> str:
         """How the first line ends; empty while that cannot be told."""
-        ends = [at for at in (find(text, "\n"), find(text, "\r")) if at >= 0]
+        ends = [at for at in (text.find("\n"), text.find("\r")) if at >= 0]
         if not ends:
             return ""
         if self._csv:
@@ -167,7 +166,7 @@ class LineReader:
                 self.ended = True
                 return lines, ""
             if eol and text.startswith(eol, end):
-                lines.append(cut(text, start, end))
+                lines.append(text[start:end])
                 start = end + len(eol)
                 continue
             if text.startswith("\\.", end):
@@ -175,13 +174,13 @@ class LineReader:
             if text[end : end + 1] in ("\r", "\n") and (final or "\n" in (eol, text[end]) or len(text) > end + 1):
                 self._fail(self._wrong_end(text[end]))
                 return lines, ""
-            return lines, cut(text, start, len(text))
+            return lines, text[start:]
 
     def _end_of_data(self, lines: list[str], text: str, start: int, end: int, *, final: bool) -> tuple[list[str], str]:
         """The marker of the text format: a line end follows it. A line may precede it."""
         after, eol = text[end + 2 : end + 4], self.eol or "\n"
         if eol.startswith(after) and after != eol and not final:
-            return lines, cut(text, start, len(text))
+            return lines, text[start:]
         last = not after and start == end  # as any other line, the marker may lack its end if nothing follows
         if not after.startswith(eol) and not last:
             other = after[:1] in ("\r", "\n") and not (eol == "\r\n" and after[0] == "\r")
@@ -190,7 +189,7 @@ class LineReader:
             return lines, ""
         self.ended = True
         if end > start:
-            lines.append(cut(text, start, end))
+            lines.append(text[start:end])
         return lines, ""
 
     def _wrong_end(self, character: str) -> QueryError:

@@ -55,7 +55,7 @@ _RIGHTS: Final = {
 
 def _listed(text: str) -> Iterator[str]:
     """The words of a comma-separated list."""
-    return (abridged(sliced.trimmed(part)) for part in sliced.split(text, ","))
+    return (abridged(part.strip()) for part in sliced.split(text, ","))
 
 
 def _wanted(kind: str, text: str) -> Wanted:

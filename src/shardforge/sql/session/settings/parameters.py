@@ -144,7 +144,7 @@ def date_style(value: str, current: str) -> str:
     """The setting after SET DateStyle = `value`, which is a style, an order of day and month, or both."""
     styles: set[str] = set()
     orders: set[str] = set()
-    for word in (abridged(sliced.trimmed(part)).lower() for part in sliced.split(value, ",")):
+    for word in (abridged(part.strip()).lower() for part in sliced.split(value, ",")):
         if word == "default":
             word_style, word_order = "ISO", "MDY"
         else:

@@ -36,9 +36,9 @@ def _names(text: str) -> Iterator[str]:
             if name is None or text[end : end + 1] not in (",", ""):
                 raise QueryError(f'invalid value for parameter "search_path": "{abridged(text)}"', "22023")
         else:
-            end = sliced.find(text, ",", at)
+            end = text.find(",", at)
             end = len(text) if end < 0 else end
-            name = abridged(sliced.trimmed(sliced.cut(text, at, end))).lower()
+            name = abridged(text[at:end].strip()).lower()
         if name:
             yield name
         at = end + 1

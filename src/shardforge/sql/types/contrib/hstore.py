@@ -106,7 +106,7 @@ def _receiver(settings: TypeSettings) -> Receive:
             at += 4 + max(length, 0)
             if len(data) < at:
                 raise cut_short()
-            return None if length < 0 else sliced.part(data, at - length, at)
+            return None if length < 0 else data[at - length : at]
 
         if len(data) < 4:
             raise cut_short()

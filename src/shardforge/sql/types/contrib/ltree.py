@@ -35,7 +35,7 @@ _TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
 def parse_path(text: str) -> str:
     """`Top.Science`; the empty path has no labels. Raises: 42601."""
     at = 0 if text.startswith(".") else sliced.run_end(_PATH, without_newer(text), 0)
-    if 0 <= (empty_label := sliced.find(text, "..")) < at:
+    if 0 <= (empty_label := text.find("..")) < at:
         at = empty_label
     elif text.endswith(".", 0, at):
         at -= 1
@@ -45,7 +45,7 @@ def parse_path(text: str) -> str:
         if at == len(text):
             raise QueryError("ltree syntax error", "42601", detail="Unexpected end of input.")
         raise QueryError(f"ltree syntax error at character {at + 1}", "42601")
-    if len(text) >= LABELS_MAX and (labels := sliced.count(text, ".") + 1) > LABELS_MAX:
+    if len(text) >= LABELS_MAX and (labels := text.count(".") + 1) > LABELS_MAX:
         raise QueryError(f"number of ltree labels ({labels}) exceeds the maximum allowed (65535)", "54000")
     return text
 

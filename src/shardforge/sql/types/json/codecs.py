@@ -113,7 +113,7 @@ def tree_of(node: Node, text: str) -> JsonTree:
             raise unsupported_escape()
         return node.text
     if node.kind == "number":
-        return json_number(shortened(sliced.cut(text, node.start, node.end)))
+        return json_number(shortened(text[node.start : node.end]))
     if node.kind == "boolean":
         return text[node.start] == "t"
     if node.kind == "array":
@@ -182,7 +182,7 @@ def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[Typ
         def receive(data: bytes) -> Any:
             if data[:1] != b"\x01":
                 raise bad_binary(f"unsupported {name} version number {data[0] if data else 0}")
-            return parse(read(sliced.part(data, 1, len(data))))
+            return parse(read(data[1:]))
 
         return receive
 

@@ -145,16 +145,16 @@ def _tokens(text: str) -> list[Token]:
         if match is None:
             raise _error(text[at])
         at = match.end()
-        kind, written = str(match.lastgroup), sliced.cut(text, match.start(), at)
+        kind, written = str(match.lastgroup), text[match.start() : at]
         if kind == "space":
             continue
         if kind == "number" and re.match(r"[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\\"]", text[at : at + 1]):
-            raise _error(abridged(sliced.cut(text, match.start(), at + 1)), "trailing junk after numeric literal")
+            raise _error(abridged(text[match.start() : at + 1]), "trailing junk after numeric literal")
         value = written
         if kind in ("string", "variable"):
             start = int(kind == "variable")
             quotes = written.startswith('"', start)
-            value = _unescape(sliced.cut(written, start + quotes, len(written) - quotes))
+            value = _unescape(written[start + quotes : len(written) - quotes])
         elif kind == "name":
             value = _unescape(written)
             if len(value) <= _KEYWORD_MAX and value.lower() in _KEYWORDS and "\\" not in written:

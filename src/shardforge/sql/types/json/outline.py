@@ -29,7 +29,7 @@ _SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_
 
 def has_odd_escape(text: str) -> bool:
     """Whether the text has an escape that strings may not be able to hold."""
-    return any(sliced.find(text, escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
+    return any(text.find(escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
 
 
 def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:

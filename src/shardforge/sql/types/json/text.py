@@ -118,13 +118,13 @@ class _Scanner:
 
     def word(self, at: int) -> None:
         end = max(sliced.run_end(_WORD, self.text, at), at + 1)
-        kind = _SCALARS.get(abridged(sliced.cut(self.text, at, end)))
+        kind = _SCALARS.get(abridged(self.text[at:end]))
         if kind is None:
             raise self.bad_token(end)
         self.kind, self.end = kind, end
 
     def bad_token(self, end: int) -> QueryError:
-        return invalid(f'Token "{abridged(sliced.cut(self.text, self.start, end))}" is invalid.')
+        return invalid(f'Token "{abridged(self.text[self.start : end])}" is invalid.')
 
     def string(self, at: int) -> str:
         text = self.text
@@ -190,7 +190,7 @@ class _Scanner:
     def unexpected(self, expected: str) -> QueryError:
         if not self.kind:
             return invalid("The input string ended unexpectedly.")
-        found = abridged(sliced.cut(self.text, self.start, self.end))
+        found = abridged(self.text[self.start : self.end])
         return invalid(f'Expected {expected}, but found "{found}".')
 
     # Values -----------------------------------------------------------------------------------

@@ -163,12 +163,12 @@ class _Windows:
             pieces.append(self._decoder.decode(f'"{run[0]}"'))
             at = run.end()
             yield_point()
-        return sliced.text_of(pieces), at + 1
+        return "".join(pieces), at + 1
 
     def _number(self, at: int) -> tuple[Any, int]:
         end = sliced.run_end(_IN_NUMBER, self._text, at)
-        number = sliced.cut(self._text, at, end)
-        point = sliced.find(number, ".")
+        number = self._text[at:end]
+        point = number.find(".")
         if _NUMBER_BEGINS.match(number) is None or (point > 0 and not number[point + 1 : point + 2].isdigit()):
             raise ValueError("SQL may take this for a number, JSON does not")
         return self._decoder.decode(shortened(number)), end
