@@ -1,14 +1,15 @@
-"""The longest wait of another session beside each of many long statements.
+"""What long statements cost other sessions, against the promise of docs/benchmarks.md.
 
-    python -m bench.pauses [--only WORD,WORD] [--seconds 20] [--table FILE.md] [--stacks] [--three]
+    python -m bench.pauses [--three] [--only WORD,WORD] [--seconds 60] [--table FILE.md] [--stacks]
 
-One node, one session that runs the long statements of `pauses_statements`, and a second one, in a process of its own,
-that does `SELECT 1`, reads a row and updates a row in a loop. For each long statement: how long it took, the longest
-wait of the second session for a read and for an UPDATE, and the most processor time of the node's main thread within
-one, which is what is left of it on an idle machine. An UPDATE also waits for the disk, and the long statement goes on
-meanwhile: that time counts, too. Each statement has a `statement_timeout`; a node that does not answer after it is
-killed, and the next statement gets a new one. With `--stacks` the longest turns of the node's event loop are shown for
-each statement.
+Beside values of up to 1 MB and transactions of up to a million rows, others wait 50 ms at most. Beside values of 50 MB,
+no election starts and a cancel takes less than a second. The last lines sum up these figures.
+
+One session runs the long statements. At each node a second one, in a process of its own, does `SELECT 1`, reads a row
+and updates a row in a loop. The table has that session's longest wait for a read and for an UPDATE, and the most
+processor time of the node's main thread within one wait, which is what remains of it on an idle machine. An UPDATE
+also waits for the disk while the long statement goes on. A node that does not answer after the `statement_timeout` is
+killed, and the next statement gets a new one. `--stacks` shows the longest time slices of each node's event loop.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ import argparse
 import multiprocessing
 import sys
 import tempfile
+import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -26,16 +28,20 @@ from typing import Any
 
 import psycopg
 
-from bench import pauses_rows, pauses_statements, pauses_steps, pauses_values
+from bench import pauses_statements, pauses_values
 from bench.clusters import three_shardforge
 from bench.pauses_statements import Long
 from bench.servers import Running, start_shardforge
+from shardforge.client import connect
+from shardforge.errors import DatabaseError
 
-SETUP = pauses_statements.SETUP | pauses_values.SETUP | pauses_rows.SETUP | pauses_steps.SETUP
-STATEMENTS = pauses_statements.STATEMENTS + pauses_values.STATEMENTS + pauses_rows.STATEMENTS + pauses_steps.STATEMENTS
+SETUP = pauses_statements.SETUP | pauses_values.SETUP
+STATEMENTS = pauses_statements.STATEMENTS + pauses_values.STATEMENTS
 
 TURNS_SHOWN = 4
 TRIES = 5
+QUERY_CANCELED = "57014"
+CANCEL_AFTER_SECONDS = 1.0
 RETRY_SECONDS = 0.02
 GRACE_SECONDS = 10
 """How long after its timeout a statement may go on before the node counts as silent."""
@@ -54,6 +60,25 @@ class Wait:
 READ, WRITE = "read", "UPDATE"
 Waits = dict[str, Wait]
 """The longest of each kind."""
+
+
+@dataclass(frozen=True)
+class Measured:
+    """What one long statement has cost."""
+
+    seconds: float
+    """How long it ran; of a cancelled one, how long it ran after the cancel."""
+    ended: str
+    elections: int
+    waits: dict[str, Waits | None]
+    """At each node, by what the node does; None where it answers nobody."""
+
+
+def elections_at(node: Running) -> int:
+    """How many elections a node has started."""
+    with connect(f"127.0.0.1:{node.port}", user=node.user) as client:
+        lines = client.metrics().splitlines()
+    return sum(int(float(line.split()[-1])) for line in lines if "elections_started_total" in line and line[0] != "#")
 
 
 def main_thread_seconds(pid: int) -> float:
@@ -176,14 +201,9 @@ class Nodes:
                 carried_out(self._nodes[0].dsn, SETUP[name])
                 self._made.add(name)
 
-    def measure(self, long: Long) -> tuple[float, str, dict[str, Waits | None]]:
-        """(seconds, how it ended, the longest waits at each node, by what the node does)."""
+    def measure(self, long: Long) -> Measured:
+        """Run a long statement at the last node."""
         self._prepare(long)
-        time.sleep(0.3)
-        for observer in self._observers:
-            observer.longest()
-        for notes in self._notes:
-            notes.write_text("", encoding="utf-8")
         context = multiprocessing.get_context("spawn")
         mine, theirs = context.Pipe()
         seconds = self._seconds * long.patience
@@ -191,9 +211,15 @@ class Nodes:
         process = context.Process(target=run_long, args=options, daemon=True)
         process.start()
         mine.recv()  # connected
+        elections = sum(map(elections_at, self._nodes))
+        for observer in self._observers:
+            observer.longest()
+        for notes in self._notes:
+            notes.write_text("", encoding="utf-8")
+        mine.send("run")
         begun = time.perf_counter()
         ended = mine.recv() if mine.poll(SCRIPT_TIMEOUTS * seconds + GRACE_SECONDS) else "silent"
-        took = time.perf_counter() - begun
+        took = time.perf_counter() - begun - (CANCEL_AFTER_SECONDS if long.cancelled else 0)
         process.terminate()
         process.join()
         self._made -= set(long.spoils)
@@ -201,7 +227,8 @@ class Nodes:
         waited = {name: observer.longest() for name, observer in zip(names, self._observers, strict=True)}
         if None in waited.values() or ended == "silent":
             self.stop(kill=True)
-        return took, ended, waited
+            return Measured(took, "silent", 0, waited)
+        return Measured(took, ended, sum(map(elections_at, self._nodes)) - elections, waited)
 
     def longest_turns(self, position: int) -> list[str]:
         """The longest turns that a node's watchdog has noted: milliseconds, and where."""
@@ -230,9 +257,12 @@ def run_long(dsn: str, name: str, seconds: int, results: Connection) -> None:
         connection.execute(f"SET statement_timeout = '{seconds}s'")
         prepared = long.prepare(connection) if long.prepare else None
         results.send("connected")
+        results.recv()
+        if long.cancelled:
+            threading.Timer(CANCEL_AFTER_SECONDS, connection.cancel).start()
         try:
             long.run(connection, prepared)
-        except psycopg.Error as error:
+        except (psycopg.Error, DatabaseError) as error:
             results.send(error.sqlstate or "connection lost")
         else:
             results.send("done")
@@ -244,36 +274,61 @@ def chosen(only: Iterable[str]) -> list[Long]:
     return [long for long in STATEMENTS if not words or any(word in long.name for word in words)]
 
 
+def summary(results: list[tuple[Long, Measured]]) -> Iterator[str]:
+    """The figures that the promise is about."""
+    reads = [
+        (waits[READ], long.name)
+        for long, measured in results
+        for waits in measured.waits.values()
+        if waits is not None and not long.beyond
+    ]
+    if reads:
+        seconds, name = max((wait.seconds, name) for wait, name in reads)
+        yield f"longest wait of a read, up to 1 MB and a million rows: {seconds * 1e3:.0f} ms ({name})"
+        seconds, name = max((wait.cpu, name) for wait, name in reads)
+        yield f"most processor time within such a wait: {seconds * 1e3:.0f} ms ({name})"
+    for beyond, beside in ((False, "up to 1 MB and a million rows"), (True, "values of 50 MB")):
+        yield f"elections, {beside}: {sum(measured.elections for long, measured in results if long.beyond == beyond)}"
+    if cancels := [measured.seconds for long, measured in results if long.cancelled]:
+        yield f"longest time to cancel: {max(cancels) * 1e3:.0f} ms"
+    for long, measured in results:
+        if measured.ended != (QUERY_CANCELED if long.cancelled else "done"):
+            yield f"did not end as it should: {long.name} ({measured.ended})"
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default="", help="words in the names of statements, separated by commas")
-    parser.add_argument("--seconds", type=int, default=20, help="statement_timeout")
+    parser.add_argument("--seconds", type=int, default=60, help="statement_timeout")
     parser.add_argument("--table", type=Path, help="write the table to this file too")
     parser.add_argument("--stacks", action="store_true", help="show the longest turns of the event loop")
     parser.add_argument("--three", action="store_true", help="on three nodes; the client is at one that does not lead")
     options = parser.parse_args()
     lines = [
-        "| statement | seconds | ended | read, ms | processor time | UPDATE, ms | processor time |",
-        "|---|---|---|---|---|---|---|",
+        "| statement | seconds | ended | elections | read, ms | processor time | UPDATE, ms | processor time |",
+        "|---|---|---|---|---|---|---|---|",
     ]
     print(*lines, sep="\n", flush=True)
+    results: list[tuple[Long, Measured]] = []
     nodes = Nodes(options.seconds, three=options.three, stacks=options.stacks)
     try:
         for long in chosen(filter(None, options.only.split(","))):
-            took, ended, waits = nodes.measure(long)
-            for position, (place, waited) in enumerate(waits.items()):
+            measured = nodes.measure(long)
+            results.append((long, measured))
+            for position, (place, waited) in enumerate(measured.waits.items()):
                 shown = "no answer | | | "
                 if waited is not None:
                     both = (waited[READ], waited[WRITE])
                     shown = " | ".join(f"{wait.seconds * 1e3:.0f} | {wait.cpu * 1e3:.0f}" for wait in both)
                 name = f"{long.name}: {place}" if place else long.name
-                lines.append(f"| {name} | {took:.1f} | {ended} | {shown} |")
+                lines.append(f"| {name} | {measured.seconds:.2f} | {measured.ended} | {measured.elections} | {shown} |")
                 print(lines[-1], flush=True)
                 for turn in nodes.longest_turns(position):
                     print("   ", turn, flush=True)
     finally:
         nodes.stop()
+    print("", *summary(results), sep="\n")
     if options.table is not None:
         options.table.write_text("\n".join(lines) + "\n", encoding="utf-8")
 

@@ -1,9 +1,11 @@
-"""Large values for `bench.pauses`: the ways in and out that a value of 50 MB can take."""
+"""Large values for `bench.pauses`: the ways in and out for values of 1 MB and of 50 MB."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from random import choices
 from string import ascii_lowercase
 from typing import Any
@@ -13,37 +15,41 @@ import psycopg
 from bench.pauses_statements import Long, Run, sql
 from shardforge.client import connect
 
-SIZE = 50_000_000
+PROMISED = 1_000_000
+"""Bytes of the largest value beside which others wait 50 ms at most."""
+BEYOND = 50_000_000
+REQUEST_BYTES = 16_000_000
+"""A request of gRPC can hold no more."""
 CHUNK = 1 << 16
 
 Given = Callable[[], Any]
 """Makes what a client sends, before the time is taken."""
 
 
-def text() -> str:
+def text(size: int) -> str:
     """Random words, as a file's compression would find them."""
     words = ["".join(choices(ascii_lowercase, k=length)) for length in range(2, 12) for _ in range(200)]
-    return (" ".join(choices(words, k=SIZE // 500)) + " ")[: SIZE // 100] * 100
+    return (" ".join(choices(words, k=size // 500)) + " ")[: size // 100] * 100
 
 
-def wide_text() -> str:
+def wide_text(size: int) -> str:
     """Letters of two bytes among others."""
-    return "größer als " * (SIZE // 13)
+    return "größer als " * (size // 13)
 
 
-def data() -> bytes:
+def data(size: int) -> bytes:
     """Every byte there is."""
-    return bytes(range(256)) * (SIZE // 256)
+    return bytes(range(256)) * (size // 256)
 
 
-def document() -> str:
+def document(size: int) -> str:
     """Many small values."""
-    return json.dumps([{"id": number, "name": f"row {number}"} for number in range(SIZE // 34)])
+    return json.dumps([{"id": number, "name": f"row {number}"} for number in range(size // 34)])
 
 
-def numbers() -> str:
+def numbers(size: int) -> str:
     """An array's text."""
-    return "{" + ",".join(map(str, range(SIZE // 8))) + "}"
+    return "{" + ",".join(map(str, range(size // 8))) + "}"
 
 
 def _sent(name: str, given: Given, type_name: str, *, binary: bool = False) -> Long:
@@ -103,54 +109,44 @@ def _called(statement: str) -> Run:
     return run
 
 
-def as_binary_copy(value: bytes) -> bytes:
-    """A row of one value, as binary COPY has it."""
-    head = b"PGCOPY\n\xff\r\n\0" + bytes(8)
-    return head + b"\0\x01" + len(value).to_bytes(4, "big") + value + b"\xff\xff"
+def _stored(size: int, connection: psycopg.Connection[Any]) -> None:
+    connection.execute(f"DROP TABLE IF EXISTS stored_{size}; CREATE TABLE stored_{size} (id int PRIMARY KEY, v text)")
+    connection.execute(f"INSERT INTO stored_{size} VALUES (0, %s)", (text(size),))
 
 
-def _stored(connection: psycopg.Connection[Any]) -> None:
-    """Four rows of each type that is read."""
-    connection.execute("DROP TABLE IF EXISTS stored_text, stored_bytea, stored_jsonb")
-    connection.execute("CREATE TABLE stored_text (id int PRIMARY KEY, v text)")
-    connection.execute("CREATE TABLE stored_bytea (id int PRIMARY KEY, v bytea)")
-    connection.execute("CREATE TABLE stored_jsonb (id int PRIMARY KEY, v jsonb)")
-    for number in range(4):
-        connection.execute("INSERT INTO stored_text VALUES (%s, %s)", (number, text()))
-        connection.execute("INSERT INTO stored_bytea VALUES (%s, %b)", (number, data()))
-    connection.execute("INSERT INTO stored_jsonb VALUES (0, %s)", (document(),))
+def _ways(size: int) -> list[Long]:
+    """A value of that size on each way in and out."""
+    table, sent = f"stored_{size}", min(size, REQUEST_BYTES)
+    ways = [
+        _sent("text in", partial(text, size), "text"),
+        _sent("text in, not ASCII", partial(wide_text, size), "text"),
+        _sent("bytea in, binary", partial(data, size), "bytea", binary=True),
+        _sent("jsonb in", partial(document, size), "jsonb"),
+        _sent("int[] in", partial(numbers, size), "int[]"),
+        Long("literal in", lambda connection, value: connection.execute(value), prepare=lambda _: f"SELECT length('{text(size)}')"),
+        _copied("COPY in, CSV", lambda: b'"' + text(size).encode() + b'"\n', "text", "csv"),
+        Long("text out", _read(f"SELECT v FROM {table}"), (table,)),
+        Long("COPY out", _unloaded(f"COPY {table} TO STDOUT"), (table,)),
+        Long("UPDATE", sql(f"UPDATE {table} SET v = v || 'x'"), (table,)),
+        Long(f"gRPC, {sent // PROMISED} MB in", _called(f"INSERT INTO {table} VALUES (1, $1)"), (table,), prepare=lambda _: text(sent)),
+        Long("gRPC out", _called(f"SELECT v FROM {table} WHERE id = 0"), (table,)),
+    ]  # fmt: skip
+    return [replace(long, name=f"{size // PROMISED} MB: {long.name}", beyond=size > PROMISED) for long in ways]
 
 
-SETUP = {"stored": _stored}
+def _cancelled(name: str, expression: str) -> Long:
+    """Work on a stored value that goes on until it is cancelled."""
+    table = f"stored_{BEYOND}"
+    statement = f"SELECT count({expression}) FROM {table}, generate_series(1, 1000) g WHERE id = 0"
+    return Long(f"{BEYOND // PROMISED} MB: cancel of {name}", sql(statement), (table,), beyond=True, cancelled=True)
+
+
+SETUP = {f"stored_{size}": partial(_stored, size) for size in (PROMISED, BEYOND)}
 
 STATEMENTS = [
-    _sent("50 MB of text in", text, "text"),
-    _sent("50 MB of text in, not ASCII", wide_text, "text"),
-    _sent("50 MB of varchar in", text, "varchar"),
-    _sent("50 MB of text in, binary", text, "text", binary=True),
-    _sent("50 MB of bytea in, binary", data, "bytea", binary=True),
-    _sent("50 MB of bytea in, as text", data, "bytea"),
-    _sent("50 MB of jsonb in", document, "jsonb"),
-    _sent("50 MB of json in", document, "json"),
-    _sent("50 MB of int[] in", numbers, "int[]"),
-    Long("50 MB in a literal", lambda connection, value: connection.execute(value), prepare=lambda _: f"SELECT length('{text()}')"),
-    _copied("COPY of a text of 50 MB", lambda: text().encode() + b"\n", "text", "text"),
-    _copied("COPY of a text of 50 MB, CSV", lambda: b'"' + text().encode() + b'"\n', "text", "csv"),
-    _copied("COPY of a text of 50 MB, binary", lambda: as_binary_copy(text().encode()), "text", "binary"),
-    _copied("COPY of a bytea of 50 MB, binary", lambda: as_binary_copy(data()), "bytea", "binary"),
-    Long("4 texts of 50 MB out", _read("SELECT v FROM stored_text"), ("stored",)),
-    Long("4 texts of 50 MB out, binary", _read("SELECT v FROM stored_text", binary=True), ("stored",)),
-    Long("4 bytea of 50 MB out", _read("SELECT v FROM stored_bytea"), ("stored",)),
-    Long("4 bytea of 50 MB out, binary", _read("SELECT v FROM stored_bytea", binary=True), ("stored",)),
-    Long("50 MB of jsonb out", _read("SELECT v FROM stored_jsonb"), ("stored",)),
-    Long("lengths of 4 texts of 50 MB", sql("SELECT sum(length(v)) FROM stored_text"), ("stored",)),
-    Long("comparison of 4 texts of 50 MB", sql("SELECT count(DISTINCT v) FROM stored_text"), ("stored",)),
-    Long("UPDATE beside a text of 50 MB", sql("UPDATE stored_text SET id = id + 10 WHERE id = 1"), ("stored",), ("stored",)),
-    Long("UPDATE of a text of 50 MB", sql("UPDATE stored_text SET v = v || 'x' WHERE id = 0"), ("stored",), ("stored",)),
-    Long("COPY of 4 texts of 50 MB out", _unloaded("COPY stored_text TO STDOUT"), ("stored",)),
-    Long("COPY of 4 texts of 50 MB out, CSV", _unloaded("COPY stored_text TO STDOUT (FORMAT csv)"), ("stored",)),
-    Long("16 MB of text in, gRPC", _called("SELECT length($1::text)"), prepare=lambda _: text()[:16_000_000]),
-    Long("50 MB of text out, gRPC", _called("SELECT v FROM stored_text WHERE id = 2"), ("stored",)),
-    Long("100,000 rows out, gRPC", _called("SELECT g, 'row ' || g FROM generate_series(1, 100000) g")),
-    Long("COPY of 4 texts of 50 MB out, binary", _unloaded("COPY stored_text TO STDOUT (FORMAT binary)"), ("stored",)),
-]  # fmt: skip
+    *_ways(PROMISED),
+    *_ways(BEYOND),
+    _cancelled("copies", "reverse(substr(v, g))"),
+    _cancelled("regexp_replace", "regexp_replace(v, '[aeiou]', g::text, 'g')"),
+    _cancelled("string_to_array", "string_to_array(v, ' ', g::text)"),
+]
