@@ -19,7 +19,6 @@ from shardforge.sql.bulk.messages import MadeFile
 from shardforge.sql.bulk.seen import SeenKeys
 from shardforge.storage.rows.key_order import order_of
 from shardforge.storage.rows.rowblocks import Mask
-from shardforge.storage.sst.even_tables import write_even
 from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
 PAIRS_AT_ONCE: Final = 1 << 13
@@ -98,10 +97,6 @@ class Runs:
 
     def _write(self, path: Path, keys: pa.Array, values: pa.Array, suffix: bytes, start: int, end: int) -> int:
         """Write entries from `start` on, up to `end` or as many as one file takes; where it ends."""
-        if not self._plain:
-            done = write_even(path, keys[start:end], values[start:end], (b"v", suffix), FILE_BYTES_MAX)
-            if done:
-                return start + done
         writer = None if self._plain else TableWriter(path)
         whole: tuple[list[bytes], list[bytes]] = ([], [])
         while start < end:
