@@ -118,9 +118,3 @@ def needs_leader(proc: ProcRow) -> bool:
 def is_implemented(proc: ProcRow) -> bool:
     """Whether `implementation` would find one."""
     return _find(proc) is not None
-
-
-def implemented_keys() -> frozenset[str]:
-    """Every registered key, for coverage reports and tests."""
-    load()
-    return frozenset(_registered)

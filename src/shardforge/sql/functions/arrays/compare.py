@@ -258,15 +258,3 @@ def any_of(compare: Callable[[Any, Any], Any], value: Any, items: Iterable[Any])
             return True
         unknown = unknown or found is None
     return None if unknown else False
-
-
-def all_of(compare: Callable[[Any, Any], Any], value: Any, items: Iterable[Any]) -> bool | None:
-    """value op ALL (items), for a strict operator: unknown when only NULLs could make it false."""
-    unknown = False
-    for item in items:
-        found = None if value is None or item is None else compare(value, item)
-        if found is None:
-            unknown = True
-        elif not found:
-            return False
-    return None if unknown else True

@@ -24,7 +24,6 @@ from shardforge.sql.types.strings import (
     truncated_name,
     varchar_coercion,
 )
-from shardforge.sql.types.values import Array
 
 LENGTH_BYTES_MAX = 1_073_741_819
 
@@ -37,11 +36,6 @@ def check_length(length: int) -> None:
     """Refuse a result of so many characters if no text can hold it. Raises: 54000."""
     if length > LENGTH_BYTES_MAX:
         raise QueryError("out of memory", "54000", detail=f"Cannot enlarge string buffer to {length} bytes.")
-
-
-def text_array(values: list[str | None] | list[str]) -> Array:
-    """A text[] of one dimension."""
-    return Array(values)
 
 
 # ---------------------------------------------------------------- case, length, order
