@@ -240,9 +240,9 @@ class News(msgspec.Struct, frozen=True, array_like=True):
     wrote: bool = True
     """Whether the transaction has writes that the client's node does not have."""
     numbers: bool = False
-    """Whether this leader lets commits have numbers."""
+    """Always true. Gateways of the last release number their commits only if it is."""
     position: int = -1
-    """Of the leader's catalog. A leader that tells it also knows `WaitPolicy.PROPOSE`."""
+    """Of the leader's catalog."""
     permits: bool = False
     """Whether this leader asks for a permit before it commits."""
     pending: dict[str, tuple[str | None, str | None]] = {}

@@ -82,8 +82,7 @@ class RemoteSession(Session):
         self._copy: RemoteCatalog = instance.catalog
         self._replicas = replicas
         self._outcomes = outcomes
-        self.term, self._numbers_commits = news.term, news.numbers
-        self._remote.takes_proposals = news.position >= 0
+        self.term = news.term
         columns = instance.config.columns
         self._large = LargeQueriesAtLeader(columns.rows_min) if columns.enabled else None
         self.open = news.open
@@ -435,7 +434,7 @@ class RemoteSession(Session):
         Raises LeaderLostError when the commit has not happened because of that.
         """
         begun_ns = self.instance.clock.monotonic_ns()
-        if self._outcomes is not None and self._numbers_commits:
+        if self._outcomes is not None:
             transaction.number = commit_number(self.instance.random)
         unknown: TransactionError | None = None
         try:

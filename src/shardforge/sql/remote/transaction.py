@@ -134,8 +134,6 @@ class RemoteCoordinator(Coordinator):
         """The statement under way."""
         self.began_us = 0
         """When the transaction began."""
-        self.takes_proposals = False
-        """Whether the leader knows `WaitPolicy.PROPOSE`."""
         self._late: Sequence[int] = ()
         """The lent tables that the step under way has the leader lock."""
         self._recalls: list[Future[bytes]] = []
@@ -399,8 +397,6 @@ class RemoteTransaction(Transaction):
         known = [self._known(key, strength) if proposes else self.lock_now(key, strength) for key in keys]
         if None not in known:
             return cast("list[Locked]", known)
-        if proposes and not self._remote.takes_proposals:
-            proposes, strength, policy = False, LockStrength.UPDATE, WaitPolicy.BLOCK
         own, held = self.writes.values, self._held
         self.changes = True
         rows: messages.Rows = await self._ask(Lock.of(keys, strength, policy), ROWS_DECODER)
