@@ -20,16 +20,16 @@ from xxhash import xxh3_64_intdigest
 
 from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_in
 
-FOOTER_BYTES: Final = 53
-TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)
+_FOOTER_BYTES: Final = 53
+_TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)
 """The version of the format, and the mark of such files."""
-XXH3: Final = 4
+_XXH3: Final = 4
 _SPREAD: Final = 0x6B90_83D9
 """How the kind of a block counts in its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
 """What stands behind a block: its kind, which says how it is compressed, and the checksum."""
 _SNAPPY: Final = 1
-CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
+_CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
 """Of 16 KB: fewer are hardly quicker to read than pair by pair."""
 _BYTES_AT_ONCE: Final = 4 << 20
@@ -61,8 +61,8 @@ class Table:
                 self._file = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         except (OSError, ValueError) as error:
             raise UnusualError from error
-        footer = self._file[-FOOTER_BYTES:]
-        if footer[0] != XXH3 or not footer.endswith(TAIL):
+        footer = self._file[-_FOOTER_BYTES:]
+        if footer[0] != _XXH3 or not footer.endswith(_TAIL):
             raise UnusualError
         meta, at = _place(footer, 1)
         self._index, _ = _place(footer, at)
@@ -129,17 +129,12 @@ class Table:
     def _unpacked(self, start: int, end: int, kind: int) -> bytes:
         if not kind:
             return self._file[start:end]
-        if kind not in CODECS:
+        if kind not in _CODECS:
             raise UnusualError
         size, behind = _number(self._file, start)
         packed = memoryview(self._file)[start if kind == _SNAPPY else behind : end]  # Snappy's format has the size too
-        data: bytes = pa.Codec(CODECS[kind]).decompress(packed, size, asbytes=True)
+        data: bytes = pa.Codec(_CODECS[kind]).decompress(packed, size, asbytes=True)
         return data
-
-
-def trailer(block: bytes, kind: int) -> bytes:
-    """What is to stand behind a block."""
-    return _TRAILER.pack(kind, _checksum(block, kind))
 
 
 def _checksum(block: bytes | memoryview, kind: int) -> int:

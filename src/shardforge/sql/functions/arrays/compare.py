@@ -6,7 +6,7 @@ overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -247,14 +247,3 @@ def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callabl
 
 
 # ANY and ALL ------------------------------------------------------------------------------------------
-
-
-def any_of(compare: Callable[[Any, Any], Any], value: Any, items: Iterable[Any]) -> bool | None:
-    """value op ANY (items), for a strict operator: unknown when only NULLs could make it true."""
-    unknown = False
-    for item in items:
-        found = None if value is None or item is None else compare(value, item)
-        if found:
-            return True
-        unknown = unknown or found is None
-    return None if unknown else False
