@@ -14,10 +14,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
 from heapq import merge
 from itertools import chain, islice, repeat
-from operator import length_hint
 from typing import Any, Final, TypeVar, overload
 
-from shardforge.scheduler.yielding import bury, each, hide, yield_point
+from shardforge.scheduler.yielding import bury, each, yield_point
 
 T = TypeVar("T")
 
@@ -38,7 +37,6 @@ class Chunks(Sequence[T]):
         self._chunks = chunks
         left = iter(items)
         while chunk := tuple(islice(left, CHUNK)):
-            hide(chunk)
             chunks.append(chunk)
             yield_point()
         self._count = (len(chunks) - 1) * CHUNK + len(chunks[-1])
@@ -112,21 +110,8 @@ class Pile(list[T]):
 
     __slots__ = ()
 
-    def __init__(self, items: Iterable[T] = ()) -> None:
-        if length_hint(items) > SHORT:  # a copy is full before the garbage collector has first seen it
-            hide(self)
-        self.extend(items)
-
     def __del__(self) -> None:
         bury(self)
-
-
-def plain_pile(items: Iterable[T] = ()) -> Pile[T]:
-    """A pile of what is in no cycle, such as keys. The garbage collector never looks through it, however it grows."""
-    pile: Pile[T] = Pile()
-    hide(pile)
-    pile.extend(items)
-    return pile
 
 
 def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import ConsensusError, TransactionError, disk_full, serialization_failure
 from shardforge.ids import META_SHARD, Timestamp
-from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KEYS_MAX
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
@@ -195,7 +195,7 @@ class CommitProcess:
             if part is None:
                 part = parts[shard] = CommitPart(participant)
                 if self.large:
-                    part.writes = plain_pile()
+                    part.writes = Pile()
                 self._parts.append(part)
             part.writes.append(write)
 
@@ -209,7 +209,7 @@ class CommitProcess:
             if participant not in parts:
                 parts[participant] = CommitPart(participant)
                 self._parts.append(parts[participant])
-            parts[participant].streamed, parts[participant].loaded = plain_pile(), plain_pile()
+            parts[participant].streamed, parts[participant].loaded = Pile(), Pile()
         values = self._transaction.writes.values
         left = iter(streamed.order)
         while portion := list(islice(left, STEP)):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 
 from shardforge.ids import Timestamp, TxnId
-from shardforge.scheduler.chunks import in_order, plain_pile
+from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KEYS_MAX
 from shardforge.scheduler.yielding import each
 from shardforge.shard.command import KeyValue
@@ -71,12 +71,12 @@ class CommitPart:
 
     def large_commit(self, txn: TxnId, floor: Timestamp, written: list[bytes]) -> PendingCommit:
         """A pending commit of many keys that no scan has to sort. `written`: the keys of `writes`. It breathes."""
-        keys = plain_pile(each(self.streamed))
+        keys = Pile(each(self.streamed))
         keys += each(written)
         if not self.loaded:
-            keys = plain_pile(in_order(keys))
+            keys = Pile(in_order(keys))
             return PendingCommit(txn, floor, keys, keys)
         commit = PendingCommit(txn, floor, keys)
         commit.places = self.places.union(key[:PLACE_BYTES] for key in each(keys))
-        commit.keys = plain_pile(chain(each(keys), each(self.loaded)))
+        commit.keys = Pile(chain(each(keys), each(self.loaded)))
         return commit

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.ids import Timestamp, TxnId
-from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import bury, each, yield_point
 from shardforge.shard.descriptor import META_START
@@ -289,7 +289,7 @@ class Transaction:
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
-        result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else plain_pile()
+        result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
         for start in range(0, len(keys), _FETCHED):
             if start and not start % LOCKS_A_TURN:
                 await asyncio.sleep(0)

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from sortedcontainers import SortedList
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import in_order, plain_pile
+from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 from shardforge.scheduler.yielding import bury_tree, each, parts, yield_point
 
@@ -187,7 +187,7 @@ class WriteBuffer:
     def position(self) -> int:
         """A point to come back to; the undo log is kept from the first one on."""
         if self._undo is None:
-            self._undo = plain_pile()
+            self._undo = Pile()
         return len(self._undo)
 
     def undo_to(self, position: int) -> None:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import serialization_failure
 from shardforge.ids import META_SHARD, Timestamp, TxnId
-from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.command import KeyValue, Outcome, Prepare
@@ -56,7 +56,7 @@ class Streamed:
         """Where the transaction's record will be."""
         self.keys: KeyTable[bool] = KeyTable()
         """Whether the row is there after the transaction; false: deleted."""
-        self.order: list[bytes] = plain_pile()
+        self.order: list[bytes] = Pile()
         """The same keys as they came, which is mostly as they lie in the engine."""
         self.size = 0
         """About how many bytes the intents have."""
@@ -169,14 +169,14 @@ async def _unfenced(coordinator: Coordinator, keys: Sequence[bytes]) -> None:
 
 def keys_of(writes: Sequence[KeyValue]) -> list[bytes]:
     """Their keys. Others run meanwhile, where they are many."""
-    return plain_pile(map(itemgetter(0), each(writes)))
+    return Pile(map(itemgetter(0), each(writes)))
 
 
 def by_shard(coordinator: Coordinator, writes: Sequence[KeyValue]) -> dict[Participant, list[KeyValue]]:
     """Each write to its shard, by the map of the moment when this returns."""
     router = coordinator.router
     while True:
-        found: defaultdict[Participant, list[KeyValue]] = defaultdict(plain_pile)
+        found: defaultdict[Participant, list[KeyValue]] = defaultdict(Pile)
         generation, shard_of = router.generation, router.shard_of
         for part in parts(writes):
             for write in part:
@@ -202,7 +202,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
     Raises as `Streamed.add`: the transaction is to be rolled back then.
     """
     router = coordinator.router
-    writes: list[KeyValue] = plain_pile()
+    writes: list[KeyValue] = Pile()
     for some in transaction.writes.values.parts():
         writes.extend(write for write in each(some.items()) if router.shard_of(write[0]).replica.id != META_SHARD)
     if not writes:
@@ -219,7 +219,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction) -> None:
                     earlier = streamed.wrote(key)
                     hidden[key] = earlier, await streamed.value(coordinator, transaction.id, key) if earlier else None
     known = streamed.keys
-    new: list[bytes] = plain_pile()
+    new: list[bytes] = Pile()
     for part in parts(writes):
         for key, value in part:
             if key not in known:

@@ -14,7 +14,7 @@ from itertools import chain
 
 from shardforge.errors import ConsensusError
 from shardforge.ports import Blocking
-from shardforge.scheduler.chunks import plain_pile
+from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.command import Begin, Collect, Intent, Outcome, Seal, decode_intent, file_name
@@ -141,7 +141,7 @@ async def _recover_commits(participant: Participant, blocking: Blocking) -> None
 
 
 def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[bytes]:
-    return distinct(plain_pile(chain(each(intents), each(in_files))))
+    return distinct(Pile(chain(each(intents), each(in_files))))
 
 
 async def _add(pending: Pending, commit: PendingCommit) -> None:

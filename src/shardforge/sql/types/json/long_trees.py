@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import ROWS, bury_tree, hide, yield_point
+from shardforge.scheduler.yielding import ROWS, bury_tree, yield_point
 
 T = TypeVar("T")
 
@@ -32,12 +32,11 @@ def json_key_order(key: str) -> tuple[int, str]:
 
 
 class LongList(list[T]):
-    """A list of many items, or of large ones. It is in no cycle."""
+    """A list of many items, or of large ones."""
 
     __slots__ = ()
 
     def __init__(self, items: Iterable[T] = ()) -> None:
-        hide(self)
         left = iter(items)
         while some := list(islice(left, ROWS)):
             self.extend(some)
