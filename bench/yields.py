@@ -1,10 +1,10 @@
-"""The longest turn of every function and of every type's input and output, when one argument is very large.
+"""The longest turn of every function and of every type's input and output, when one argument has 1 MB.
 
-    python -m bench.breaths [--megabytes 50] [--seconds 2] [--shown 25] [--only WORD,WORD]
+    python -m bench.yields [--megabytes 1] [--seconds 2] [--shown 25] [--only WORD,WORD]
 
 Each is called in this process, once for each argument and each kind of large value. A turn is the processor time
-between two breaths (`shardforge.scheduler.yielding`), and freeing the result counts. Turns of more than `--shown` ms
-are printed, with the breath that ended them. A call that has had `--seconds` is given up, as a client would cancel it.
+between two yields (`shardforge.scheduler.yielding`), and freeing the result counts. Turns of more than `--shown` ms
+are printed, with the yield that ended them. A call that has had `--seconds` is given up, as a client would cancel it.
 """
 
 from __future__ import annotations
@@ -155,9 +155,9 @@ def _callers() -> str:
     frame: Any = sys._getframe(2)
     places = []
     while frame is not None and len(places) < 4:
-        if (name := Path(frame.f_code.co_filename).name) == "breaths.py" and frame.f_code.co_name == "longest_turn":
+        if (name := Path(frame.f_code.co_filename).name) == "yields.py" and frame.f_code.co_name == "longest_turn":
             break
-        if name not in ("scheduler/yielding.py", "chunks.py", "breaths.py"):
+        if name not in ("yielding.py", "chunks.py", "yields.py"):
             places.append(f"{name}:{frame.f_lineno}")
         frame = frame.f_back
     return " < ".join(places) or "at its end"
@@ -296,14 +296,14 @@ async def in_a_session(folder: str, options: argparse.Namespace) -> None:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--megabytes", type=int, default=50)
+    parser.add_argument("--megabytes", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--shown", type=float, default=25)
     parser.add_argument("--only", default="", help="words in the names of calls, separated by commas")
     options = parser.parse_args()
     if COMPILED:
         parser.error("it needs the plain build: the pacer of the compiled one cannot be replaced")
-    with tempfile.TemporaryDirectory(prefix="shardforge-breaths-") as folder:
+    with tempfile.TemporaryDirectory(prefix="shardforge-yields-") as folder:
         asyncio.run(in_a_session(folder, options))
 
 
