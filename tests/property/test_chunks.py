@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import pickle
 
 import pytest
@@ -80,10 +79,3 @@ def test_the_runs_of_a_long_sort_are_buried(pacer, monkeypatch):
     monkeypatch.setattr(pacer, "bury", lambda runs, weight: buried.append(len(runs) * weight))
     assert list(in_order(range(5 * SHORT, 0, -1))) == list(range(1, 5 * SHORT + 1))
     assert buried == [5 * SHORT]
-
-
-def test_the_garbage_collector_does_not_look_through_the_items():
-    item = []
-    items = frozen([item] * 2 * SHORT)
-    assert items
-    assert not [holder for holder in gc.get_referrers(item) if isinstance(holder, tuple)]

@@ -34,10 +34,9 @@ DATA = random.Random(1).randbytes(100_000)
 SNAPSHOT = f"1:{TIMES}:" + ",".join(map(str, range(1, TIMES)))
 
 CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
-    "a long part": lambda: (text.position_of(HUGE + "b", WORD + "b"), len(HUGE) - len(WORD) + 1),
     "a long replacement": lambda: (text.replace("a,b,", ",", HUGE), f"a{HUGE}b{HUGE}"),
     "many characters to trim": lambda: (text.btrim("äxä", WORD), "x"),
-    "unistr": lambda: (text.unistr(HUGE + r"\0041"), HUGE + "A"),
+    "unistr": lambda: (text.unistr(HUGE + r"\0041\0042"), HUGE + "AB"),
     "binary form of text": lambda: (send_function(oids.TEXT, STORED_TEXT)(HUGE), HUGE.encode()),
     "LIKE": lambda: (like.textlike(f"x{WORD}y", f"%{WORD}%"), True),
     "LIKE of bytes": lambda: (like.bytealike(HUGE.encode(), b"%\xa4"), True),

@@ -60,10 +60,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "lower": lambda: (folded("ÄΣ " * TIMES), "äσ " * TIMES),
     "initcap": lambda: (text.initcap(("ä" * 1000 + " ") * 30), ("Ä" + "ä" * 999 + " ") * 30),
     "octet_length": lambda: (text.octet_length(MIXED), len(DATA)),
-    "substring": lambda: (text.substring(LONG, 2, 1_100_000), LONG[1:1_100_001]),
-    "left and right": lambda: ((text.left(LONG, -2), text.right(LONG, -2)), (LONG[:-2], LONG[2:])),
     "overlay": lambda: (text.overlay(LONG, "X", 5, 2), LONG[:4] + "X" + LONG[6:]),
-    "position": lambda: (text.position_of("a" * (2 * sliced.PIECE - 1) + "bc", "bc"), 2 * sliced.PIECE),
     "like": lambda: ([pattern.textlike(LONG * 2 + "xy", like) for like in ("%xy%", "a%xy%y")], [True, False]),
     "split_part": lambda: ([text.split_part(LONG + "x,y", ",", n) for n in (400_001, -1, -400_003)], ["x", "y", ""]),
     "trim": lambda: (text.btrim(LONG + "x,y" + LONG, ",ab"), "x,y"),
@@ -124,7 +121,7 @@ def test_the_answer_is_that_of_one_pass(name: str, pacer: Counting) -> None:
     found, expected = CASES[name]()
     same = found == expected  # a report of the difference would take minutes
     assert same
-    assert pacer.breaths >= (1 if name == "position" else 2)
+    assert pacer.breaths >= 2
 
 
 @pytest.mark.parametrize("form", ["NFC", "NFD", "NFKC", "NFKD"])

@@ -113,7 +113,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
             return False
         for part in inner:
             at = text.find(part, at, end)
-            if not 0 <= at <= end - len(part):
+            if at < 0:
                 return False
             at += len(part)
         return True
