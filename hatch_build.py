@@ -31,10 +31,10 @@ PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
     "": "keys telemetry",
-    "adapters": "blocking clock pacing",
+    "adapters": "blocking clock",
     "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
-    "scheduler": "keytables sliced yielding",
+    "scheduler": "keytables sliced slices yielding",
     "server": "begun formats sessions statement_log steps",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (

@@ -25,10 +25,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from shardforge.adapters.pacing import ClockPacer
 from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.scheduler import yielding
+from shardforge.scheduler.slices import Scheduler
 from shardforge.server.pgwire.connection import Connection
 from shardforge.server.pgwire.forwarding import Forwarding
 from shardforge.sql.session.session import Session
@@ -219,7 +219,7 @@ async def measure(node: Node, workload: str, options: argparse.Namespace) -> flo
 
 async def main(options: argparse.Namespace) -> None:
     """Fill the tables and measure each workload."""
-    yielding.use(ClockPacer())  # as the server does
+    yielding.use(Scheduler(time.perf_counter, collects=True), everywhere=True)  # as the server does
     folder = Path(tempfile.mkdtemp(prefix="shardforge-cpu-"))
     config = Config()
     node = Node(

@@ -25,6 +25,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler import yielding
+from shardforge.scheduler.slices import Scheduler
 from shardforge.sql import pgdata
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.functions.context import EvalContext
@@ -104,10 +105,11 @@ class GivenUpError(BaseException):
     """A call has had its time."""
 
 
-class Stopwatch(yielding.Pacer):
+class Stopwatch(Scheduler):
     """Finds the longest turn of a call."""
 
     def __init__(self, seconds: float) -> None:
+        super().__init__(lambda: 0.0)
         self._began = thread_time()
         self._ends = self._began + seconds
         self.longest = 0.0
@@ -135,7 +137,7 @@ class Stopwatch(yielding.Pacer):
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         """See `yielding.on_thread`."""
         self.yield_point()
-        yielding.use(yielding.Pacer())
+        yielding.use(None)
         try:
             return function(*args)
         finally:
@@ -175,7 +177,7 @@ def longest_turn(call: Callable[[], Any], seconds: float) -> tuple[float, str]:
     except Exception as error:  # noqa: BLE001 - how long an error takes counts too
         ended = f" ({getattr(error, 'sqlstate', type(error).__name__)})"
     watch.lap()
-    yielding.use(yielding.Pacer())
+    yielding.use(None)
     return watch.longest, watch.where + ended
 
 

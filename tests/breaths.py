@@ -9,13 +9,21 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from shardforge.scheduler import yielding
+from shardforge.scheduler import slices, yielding
+from shardforge.scheduler.slices import Scheduler
 
 T = TypeVar("T")
-_SOURCE = str(Path(yielding.__file__).parent)
+_SOURCE = str(Path(yielding.__file__).parents[1])
 
 
-class Counting(yielding.Pacer):
+class Unsliced(Scheduler):
+    """A scheduler whose slices never end, and that frees everything at once."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda: 0.0, pause=lambda: 0.0)
+
+
+class Counting(Unsliced):
     """Counts what would give others a turn."""
 
     breaths = 0
@@ -29,10 +37,11 @@ class Counting(yielding.Pacer):
         return function(*args)
 
 
-class _Lines(yielding.Pacer):
+class _Lines(Unsliced):
     """Counts how often each line of Python runs between two breaths, or two turns of the event loop."""
 
     def __init__(self) -> None:
+        super().__init__()
         self._turn: Counter[Any] = Counter()
         self.most: Counter[Any] = Counter()
 
@@ -55,7 +64,7 @@ class _Lines(yielding.Pacer):
             self.yield_point()
 
     def calls(self, frame: Any, event: str, arg: Any) -> Any:
-        return None if frame.f_code.co_filename in (__file__, yielding.__file__) else self._runs
+        return None if frame.f_code.co_filename in (__file__, yielding.__file__, slices.__file__) else self._runs
 
     def _runs(self, frame: Any, event: str, arg: Any) -> None:
         if event == "line":
@@ -75,6 +84,6 @@ async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
         working.result()
     finally:
         sys.settrace(before)
-        yielding.use(yielding.Pacer())
+        yielding.use(None)
     found = [place for place, count in lines.most.items() if count >= rows and count % rows < 16]
     return [f"{Path(file).parent.name}/{Path(file).name}:{line}" for file, line in found if file.startswith(_SOURCE)]

@@ -54,4 +54,4 @@ def pacer() -> Iterator[Counting]:
     found = Counting()
     yielding.use(found)
     yield found
-    yielding.use(yielding.Pacer())
+    yielding.use(None)

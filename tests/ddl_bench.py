@@ -10,6 +10,7 @@ from typing import Any
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
@@ -110,7 +111,7 @@ class Bench:
             if alone:
                 self.transaction = self.store.coordinator.begin(Isolation.READ_COMMITTED)
             try:
-                tag = await execute_ddl(statement.node, self)
+                tag = await preemptible(execute_ddl(statement.node, self))
             except BaseException:
                 if alone:
                     await self.end(commit=False)

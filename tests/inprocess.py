@@ -12,6 +12,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.registry import format_type, output_function
@@ -46,10 +47,15 @@ async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[
     return [tuple(row) for row in rows]
 
 
+async def run_prepared(session: Session, prepared: Any, params: Any = ()) -> tuple[list[Any], str]:
+    """The rows and the tag of a prepared statement, run on a stack as a server runs it."""
+    return await preemptible(session.fetch_all(await preemptible(session.run(prepared, params))))
+
+
 async def run_script(session: Session, text: str) -> None:
     """Run the statements of a text as a simple query does."""
     async for prepared in statements(session, text):
-        await session.fetch_all(await session.run(prepared, ()))
+        await run_prepared(session, prepared)
     await session.finish_implicit()
 
 
@@ -66,8 +72,8 @@ async def run_text(session: Session, sql: str) -> tuple[list[list[str | None]], 
     try:
         prepared = session.prepare(sql)
         assert prepared is not None, "a statement"
-        outcome = await session.run(prepared)
-        rows, _ = await session.fetch_all(outcome)
+        outcome = await preemptible(session.run(prepared))
+        rows, _ = await preemptible(session.fetch_all(outcome))
         await session.finish_implicit()
     except DatabaseError:
         await session.fail()

@@ -1,7 +1,7 @@
-"""An alarm that ends the turn of work which has not breathed for long (decision 32).
+"""An alarm that ends the time slice of work which has not yielded for long (decision 32).
 
 Whoever reads a statement, binds, plans or executes it goes over lists that are as long as the client likes, in more
-places than anybody can find. So a timer looks at paced work now and then, and lets it breathe where it is.
+places than anybody can find. So a timer looks at preemptible work now and then, and makes it yield where it is.
 It does so only in modules that say INTERRUPTIBLE, and only at the start of a function or the end of a loop:
 anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
 """
@@ -16,14 +16,14 @@ from time import perf_counter, thread_time
 from types import FrameType
 from typing import Any, Final
 
-from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
+from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 
 LOOK_SECONDS: Final = 0.004
 """Between two looks at work that is in time."""
 RETRY_SECONDS: Final = 0.0001
 """Between two looks at work that is late."""
 GRACE_SECONDS: Final = 0.001
-"""Processor time that late work still gets. A process that had to wait for a core is late too, and will breathe."""
+"""Processor time that late work still gets. A process that had to wait for a core is late too, and will yield."""
 
 _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
 """Functions in which nothing stops: an import holds a lock, and the others clean up."""
@@ -56,40 +56,40 @@ def may_stop(frame: FrameType) -> bool:
 
 
 class Alarm:
-    """Watches the work of a pacer on the main thread, within `with`. It has the process's SIGALRM meanwhile."""
+    """Watches the work of a scheduler on the main thread, within `with`. It has the process's SIGALRM meanwhile."""
 
-    def __init__(self, pacer: ClockPacer) -> None:
-        self._pacer = pacer
-        self._late_turn = 0.0
-        """When the turn was to end that was last found to be late."""
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._late_slice = 0.0
+        """When the slice was to end that was last found to be late."""
         self._late_since = 0.0
         """The thread's processor time then."""
 
     def __enter__(self) -> None:
         signal.signal(signal.SIGALRM, self._ring)
         signal.siginterrupt(signal.SIGALRM, False)  # libraries do not expect their system calls to be interrupted
-        self._pacer.watch = self._set
+        self._scheduler.watch = self._set
 
     def __exit__(self, *_: object) -> None:
-        self._pacer.watch = None
+        self._scheduler.watch = None
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, signal.SIG_IGN)  # by default, one that is on its way would end the process
 
     def _set(self, seconds: float = LOOK_SECONDS) -> None:
-        self._pacer.watch = None
+        self._scheduler.watch = None
         signal.setitimer(signal.ITIMER_REAL, seconds)
 
     def _ring(self, _number: int, frame: FrameType | None) -> None:
-        pacer = self._pacer
-        if pacer.running is None:
-            pacer.watch = self._set  # a node without paced work is not woken
-        elif perf_counter() < pacer.ends:
+        scheduler = self._scheduler
+        if scheduler.running is None:
+            scheduler.watch = self._set  # a node without preemptible work is not woken
+        elif perf_counter() < scheduler.ends:
             self._set()
-        elif self._late_turn != pacer.ends:
-            self._late_turn, self._late_since = pacer.ends, thread_time()
+        elif self._late_slice != scheduler.ends:
+            self._late_slice, self._late_since = scheduler.ends, thread_time()
             self._set(GRACE_SECONDS)
         elif thread_time() - self._late_since < GRACE_SECONDS or frame is None or not may_stop(frame):
             self._set(RETRY_SECONDS)
         else:
-            pacer.watch = partial(self._set, TURN_SECONDS)  # its next turn will not end by itself either
-            pacer.yield_point()
+            scheduler.watch = partial(self._set, SLICE_SECONDS)  # its next slice will not end by itself either
+            scheduler.yield_point()

@@ -15,6 +15,7 @@ from shardforge.backup.archive import Archive, Backup, File, chain, moments
 from shardforge.backup.blocks import Block
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_now
 from shardforge.storage import mvcc
 from shardforge.txn.history import PAIRS_A_TURN
 
@@ -87,7 +88,7 @@ class State:
                         every.update(part)
                     merged = dict(sorted(every.items()))
                 yield [(key, value) for key, value in merged.items() if value is not None]
-                await asyncio.sleep(0)  # it may run in a node, beside its clients
+                await yield_now()  # it may run in a node, beside its clients
         finally:
             for front in fronts:
                 await front.reader.aclose()

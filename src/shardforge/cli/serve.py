@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Sequence
+from time import perf_counter
 
 import typer
 import uvloop
@@ -15,13 +16,14 @@ import uvloop
 from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
-from shardforge.adapters.pacing import TURN_SECONDS, ClockPacer
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.membership.former_processes import forget_processes
 from shardforge.scheduler import yielding
+from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.functions.registry import load_in_steps
 
 log = logging.getLogger("shardforge.node")
@@ -43,11 +45,11 @@ def serve(
     files = allow_many_files()
     if config.sql.max_connections > files // 2:
         log.warning("sql.max_connections = %d is much for %d open files (ulimit -n)", config.sql.max_connections, files)
-    pacer = ClockPacer()
-    yielding.use(pacer)
-    # A thread asks for the interpreter only after it has waited so long at a stretch, and each turn ends its wait.
-    sys.setswitchinterval(TURN_SECONDS / 2)
-    with Alarm(pacer), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    scheduler = Scheduler(perf_counter, collects=True)
+    yielding.use(scheduler, everywhere=True)
+    # A thread asks for the interpreter only after it has waited so long at a stretch, and each slice ends its wait.
+    sys.setswitchinterval(SLICE_SECONDS / 2)
+    with Alarm(scheduler), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(lambda: Node(config, seeds=seeds, sockets=sockets, machine=machine), machine, ready))
 
 
@@ -72,7 +74,7 @@ async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callab
         typer.echo(f"ShardForge is ready. Connect with:\n\n    psql -h {shown} -p {port} -U shardforge shardforge\n")
         forgotten = asyncio.create_task(forget_processes(node, node.config.cluster.processes_used), name="forgotten")
     for _ in load_in_steps():
-        await asyncio.sleep(0)
+        await yield_now()
     await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
     for task in filter(None, (stopped, dismissed, warned, forgotten)):

@@ -14,6 +14,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.calls import NOTHING, Calls, Method
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Outcome, Split
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
@@ -138,7 +139,7 @@ class ShardLeaders:
                 for key, value in pairs:
                     survey.add(mvcc.key_of(key), len(key) + len(value))
                 place = pairs[-1][0] + b"\x00"
-                await asyncio.sleep(0)
+                await yield_now()
         finally:
             state.close()
 

@@ -1,1 +1,8 @@
-"""Time slices of the event loop, and containers that long work uses without holding it."""
+"""The scheduler keeps long work from holding the event loop that all sessions and Raft groups of a node share.
+
+Code uses `yielding`: a statement runs `preemptible`, calls `yield_point()` in its loops, and waits amid an expression
+by `wait_here`. `slices` has the scheduler itself, which servers, embedded nodes and the simulator all use. The other
+modules are containers that no single call walks, copies or frees for long.
+
+Invariant: work yields only where it shares nothing half changed. Work that is `tried` never yields: it is declined.
+"""

@@ -27,7 +27,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.yielding import run_preemptible
+from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Collect,
@@ -259,7 +259,7 @@ class Replica(GroupMember):
                     unbroken += len(last.data)
                     if unbroken > TURN_BYTES or count > 1:
                         unbroken = 0
-                        await asyncio.sleep(0)
+                        await yield_now()
                 node.applied(apply)
                 self._tell_soon()
         if self.repair.due:

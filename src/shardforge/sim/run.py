@@ -8,12 +8,17 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import sys
 import zlib
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache, partial
+from random import Random
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
+from shardforge.scheduler import yielding
+from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.shard.replica import Replica
 from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode
@@ -27,11 +32,15 @@ from shardforge.storage.damage import DamageError
 
 CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
-STUCK_SECONDS = 60.0
-"""How much longer than it was to something may take: a node that has not stopped by then never will."""
+STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 10.0
 LOOK_SECONDS = 0.1
+SLICE_LOOKS = (2_000, 6, 2_000, 60)
+"""Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
+PAUSE_SECONDS_MAX = 0.01
+"""Between two slices of a statement. Others can commit meanwhile."""
+_CACHED = type(lru_cache(abs))
 
 
 @dataclass(slots=True)
@@ -81,6 +90,7 @@ def simulate(
     logging.getLogger("shardforge").addHandler(mistakes)
     running = gc.isenabled()
     gc.disable()  # a collection closes abandoned coroutines at a moment that no seed knows
+    yielding.use(_scheduler(seed))
     try:
         loop.run_until_complete(
             _Simulation(report, faults, asynchronous, observers, streaming, anywhere).run(minutes * 60)
@@ -92,12 +102,29 @@ def simulate(
             report.violations.append(f"{context.get('message')}: {context.get('exception')!r}")
         _cancel_all(loop)
         loop.close()
+        yielding.use(None)
         logging.getLogger("shardforge").removeHandler(mistakes)
         report.violations += mistakes.found
         if running:
             gc.enable()
             gc.collect()
     return report
+
+
+def _scheduler(seed: int) -> Scheduler:
+    """The server's scheduler, whose slices end by a seeded count."""
+    _clear_caches()
+    clock = counted_clock(seed, SLICE_LOOKS[seed % len(SLICE_LOOKS)])
+    return Scheduler(clock, pause=partial(Random(seed).uniform, 0.0, PAUSE_SECONDS_MAX))
+
+
+def _clear_caches() -> None:
+    """Forget what earlier runs left in bounded caches: a hit passes fewer yield points than a miss."""
+    for name, module in list(sys.modules.items()):
+        if name.startswith("shardforge."):
+            for value in vars(module).values():
+                if type(value) is _CACHED and value.cache_info().maxsize is not None:
+                    value.cache_clear()
 
 
 class _Mistakes(logging.Handler):

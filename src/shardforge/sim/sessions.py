@@ -10,6 +10,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from shardforge.errors import TransactionError
+from shardforge.scheduler.yielding import preemptible
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.instance import Instance
 
@@ -64,7 +65,7 @@ class SimSessions:
 
 def _among(tasks: set[asyncio.Task[Any]], work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """A task that is in the set for as long as it runs."""
-    task = asyncio.create_task(work)
+    task = asyncio.create_task(preemptible(work))
     tasks.add(task)
     task.add_done_callback(tasks.discard)
     return task

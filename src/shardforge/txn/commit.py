@@ -32,7 +32,7 @@ from shardforge.errors import ConsensusError, TransactionError, disk_full, seria
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KEYS_MAX
-from shardforge.scheduler.yielding import run_preemptible
+from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.weights import fits_one_command, size_of
@@ -122,7 +122,7 @@ class CommitProcess:
                 part.current_commit().timestamp = self._timestamp
             await self._validate_whole()
             if large:
-                await asyncio.sleep(0)
+                await yield_now()
                 streamed = self._transaction.streamed
                 if streamed is not None and streamed.source is not None:
                     await stage(self._coordinator, self._transaction, streamed, self._timestamp)
@@ -155,7 +155,7 @@ class CommitProcess:
         left = iter(self._transaction.writes.values.items())
         while portion := list(islice(left, STEP)):
             self._split(portion)
-            await asyncio.sleep(0)
+            await yield_now()
         if self._transaction.streamed is not None:
             await self._split_streamed(self._transaction.streamed)
         self._choose_anchor()
@@ -167,13 +167,13 @@ class CommitProcess:
             keys = commit.keys
             for start in range(0, len(keys), STEP):
                 self._extend_commit(part, keys[start : start + STEP])
-                await asyncio.sleep(0)
+                await yield_now()
         for part in self._prepared_parts:
             if part.streamed or part.loaded or len(part.writes) > KEYS_MAX:
                 part.values = None
             for start in range(0, len(part.writes), STEP):
                 part.cut(part.writes[start : start + STEP])
-                await asyncio.sleep(0)
+                await yield_now()
 
     async def _withdraw_large(self) -> None:
         """Nothing was ordered but intents: take the pending commits off, letting others run, and then the locks."""
@@ -219,7 +219,7 @@ class CommitProcess:
                     if part is None:
                         raise serialization_failure()
                     part.streamed.append(key)
-            await asyncio.sleep(0)
+            await yield_now()
         left = iter(streamed.loaded)
         while portion := list(islice(left, STEP)):
             for key in portion:
@@ -228,7 +228,7 @@ class CommitProcess:
                     raise serialization_failure()
                 part.loaded.append(key)
                 part.places.add(key[:PLACE_BYTES])
-            await asyncio.sleep(0)
+            await yield_now()
 
     def _choose_anchor(self) -> None:
         """The shard with a large value, or with most writes: they need no intents where they fit one command."""
@@ -300,7 +300,7 @@ class CommitProcess:
         while portion := list(islice(locks, STEP)):
             broken += [(key, held) for key, held in portion if held.term != held.participant.term]
             if self.large or len(portion) == STEP:
-                await asyncio.sleep(0)
+                await yield_now()
         for key, held in broken:
             participant = self._coordinator.router.shard_of(key)
             if not participant.term:
@@ -413,7 +413,7 @@ class CommitProcess:
             written = self._transaction.written()
             while portion := [key for key, _ in islice(written, STEP)]:
                 self._coordinator.tell(portion, self._timestamp)
-                await asyncio.sleep(0)
+                await yield_now()
         if self._fits_record:  # the anchor's versions came with the record
             anchor = self._parts[0]
             anchor.participant.pending.remove(anchor.current_commit())
@@ -422,7 +422,7 @@ class CommitProcess:
         self._decided_as(committed=True)
         if not self._done.done():
             self._answer(Outcome.APPLIED)
-        await asyncio.sleep(0)
+        await yield_now()
         for part in self._prepared_parts:
             if part.loaded and not part.lost:
                 await self._release_loaded(part)
@@ -537,7 +537,7 @@ class CommitProcess:
 async def _released(pending: Pending, commit: PendingCommit, keys: Sequence[bytes]) -> None:
     for start in range(0, len(keys), STEP):
         pending.release(commit, keys[start : start + STEP])
-        await asyncio.sleep(0)
+        await yield_now()
 
 
 def _ignore(_: Outcome) -> None:

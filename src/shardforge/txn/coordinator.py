@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError, QueryError, StorageError, disk_ful
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, preemptible
+from shardforge.scheduler.yielding import bury, preemptible, yield_now
 from shardforge.shard.command import Clear, Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
@@ -397,4 +397,4 @@ async def _released(locks: KeyTable[HeldLock], txn: TxnId) -> None:
     while portion := list(islice(left, LOCKS_A_TURN)):
         for key, held in portion:
             held.participant.locks.release(key, txn)
-        await asyncio.sleep(0)
+        await yield_now()

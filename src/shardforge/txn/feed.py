@@ -22,7 +22,7 @@ from typing import NamedTuple
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import bury, each, next_turn, parts, run_preemptible
+from shardforge.scheduler.yielding import bury, each, parts, run_preemptible, yield_now
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -175,7 +175,7 @@ class Feed:
             async for key, timestamp in self._versions(start, end, until):
                 looked += 1
                 if looked % VERSIONS_A_TURN == 0:
-                    await next_turn()
+                    await yield_now(queued=True)
                 if timestamp > until or not (self._owns is None or self._owns(key)):
                     continue
                 found[timestamp].append(key)
@@ -231,7 +231,7 @@ async def versions(
             for version in found:
                 yield version.key, Timestamp(version.timestamp)
             if number:
-                await next_turn()
+                await yield_now(queued=True)
         return
     while start:
         page = await participant.remote.versions_in(start, end, since, until)
@@ -336,7 +336,7 @@ class NetChanges:
         found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile())
         for number, key in enumerate(found.keys):
             if not number % KEYS_A_TURN:
-                await next_turn()
+                await yield_now(queued=True)
             before, after = await read_settled(router, key, self.since), await read_settled(router, key, feed.position)
             if before != after:
                 found.old.extend(() if before is None else (before,))

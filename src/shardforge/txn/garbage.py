@@ -13,7 +13,6 @@ Invariant: of each key, the newest version at or before the horizon stays, unles
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -25,7 +24,7 @@ from shardforge.ids import INFINITY, ShardId, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import due, tried
+from shardforge.scheduler.yielding import due, tried, yield_now
 from shardforge.shard.command import Collect, Outcome
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.replica import Replica
@@ -140,7 +139,7 @@ class GarbageCollector:
         writes = transaction.written()
         while part := list(islice(writes, WRITES_A_TURN)):
             self._note(part, transaction.locks, timestamp)
-            await asyncio.sleep(0)
+            await yield_now()
 
     def _note(
         self,

@@ -9,7 +9,6 @@ versions, wherever the shard is led, and whichever node serves by then. Reading 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import islice
@@ -18,6 +17,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.ports import Clock
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.descriptor import KEY_SPACE_END
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
@@ -136,7 +136,7 @@ class History:
             size += read if len(chosen) == len(pairs) else _size(chosen)
             pairs_max = min(PAIRS_A_TURN, 8 * pairs_max, max(1, len(pairs) * _PORTION_BYTES // (read + 1)))
             place = following
-            await asyncio.sleep(0)
+            await yield_now()
         if place.key >= KEY_SPACE_END:
             return Page(found, b"", 1.0)
         return Page(found, place.cursor, self._passed(place))
@@ -168,7 +168,7 @@ class History:
         low, high = mvcc.deletions_span(place.key, following.key if following.version else end)
         while low < high and (more := await pairs_in(participant, low, high, PAIRS_A_TURN)):
             deleted += more
-            await asyncio.sleep(0)
+            await yield_now()
             low = more[-1][0] + b"\x00"
         return pairs, following, deleted
 

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
-from shardforge.scheduler.yielding import preemptible, run_preemptible
+from shardforge.scheduler.yielding import preemptible, run_preemptible, yield_now
 from shardforge.shard.application import Prepared, nothing_prepared
 from shardforge.shard.command import (
     WINDOW_RECORD,
@@ -500,7 +500,7 @@ class Participant:
             if found:
                 return True
             if number:
-                await asyncio.sleep(0)
+                await yield_now()
         return False
 
     async def version_unchanged(self, key: bytes, version: Timestamp, txn: TxnId) -> bool:

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, preemptible
+from shardforge.scheduler.yielding import each, preemptible, yield_now
 from shardforge.shard.command import Intent, decode_intent, intent_at
 from shardforge.shard.pending import PendingCommit
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
@@ -293,7 +293,7 @@ async def scan_span(
         since_yield += size
         if since_yield >= ROWS_BEFORE_YIELD or len(chunk) < size:
             since_yield = 0
-            await asyncio.sleep(0)
+            await yield_now()
         size = min(size * 4, CHUNK_MAX)
 
 

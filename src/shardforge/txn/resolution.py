@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Outcome, Resolve
 from shardforge.shard.pending import PendingCommit
 from shardforge.txn.participant import Participant
@@ -147,7 +148,7 @@ async def unresolved_gone(participant: Participant, keys: Sequence[bytes]) -> No
         if not by_key:
             return
         if start:
-            await asyncio.sleep(0)
+            await yield_now()
         some = keys[start : start + KEYS_A_LOOK]
         while by_key.has_any(some):
             await wait_for(next(by_key[key] for key in some if key in by_key))

@@ -7,7 +7,6 @@ reads. Spans of one shard that is led by another node are asked for together, a 
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import KeyValue
 from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
 from shardforge.storage import mvcc
@@ -120,7 +120,7 @@ async def scan_spans(
                     found = []
                 if since_yield >= ROWS_BEFORE_YIELD or large:
                     since_yield = 0
-                    await asyncio.sleep(0)
+                    await yield_now()
         if found:
             yield found
     finally:
@@ -173,7 +173,7 @@ async def _count_keys(participant: Participant, start: bytes, end: bytes, timest
         total, looked = total + count, looked + len(keys)
         if looked > 4 * STEPS * total and len(keys) > STEPS and mvcc.key_of(keys[-STEPS]) == mvcc.key_of(keys[-1]):
             return None
-        await asyncio.sleep(0)
+        await yield_now()
     return total
 
 

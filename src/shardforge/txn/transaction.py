@@ -19,7 +19,7 @@ from shardforge.errors import QueryError, TransactionError, serialization_failur
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, each, yield_point
+from shardforge.scheduler.yielding import bury, each, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
@@ -292,7 +292,7 @@ class Transaction:
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
         for start in range(0, len(keys), _FETCHED):
             if start and not start % LOCKS_A_TURN:
-                await asyncio.sleep(0)
+                await yield_now()
             await self._lock_portion(keys[start : start + _FETCHED], strength, policy, result)
         return result
 

@@ -6,13 +6,13 @@ timestamp.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 from shardforge.errors import TransactionError
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.router import Router
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import ReadSet
@@ -34,7 +34,7 @@ async def validate_reads(
         elif not participant.term or participant.key_changed(key, txn, since, until):
             raise _dependency_failure()
         if not number % CHECKS_A_TURN:
-            await asyncio.sleep(0)
+            await yield_now()
     for number, span in enumerate(reads.spans, 1):
         for participant, low, high in router.walk(*span):
             if participant.remote is not None and participant.term:
@@ -42,7 +42,7 @@ async def validate_reads(
             elif not participant.term or await participant.span_changed(low, high, txn, since, until):
                 raise _dependency_failure()
         if not number % CHECKS_A_TURN:
-            await asyncio.sleep(0)
+            await yield_now()
     if any([await check() for check in far]):
         raise _dependency_failure()
 

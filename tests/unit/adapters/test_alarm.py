@@ -6,12 +6,12 @@ import asyncio
 import signal
 import sys
 from collections.abc import Iterator
-from time import thread_time
+from time import perf_counter, thread_time
 
 import pytest
 
-from shardforge.adapters import alarm, pacing
-from shardforge.scheduler import yielding
+from shardforge.adapters import alarm
+from shardforge.scheduler import slices, yielding
 from tests.inprocess import run, running_node, session_of
 
 SOURCE = """
@@ -35,11 +35,11 @@ def module(name):
 
 @pytest.fixture(autouse=True)
 def watched() -> Iterator[None]:
-    pacer, before = pacing.ClockPacer(), signal.getsignal(signal.SIGALRM)
+    pacer, before = slices.Scheduler(perf_counter), signal.getsignal(signal.SIGALRM)
     yielding.use(pacer)
     with alarm.Alarm(pacer):
         yield
-    yielding.use(yielding.Pacer())
+    yielding.use(None)
     signal.signal(signal.SIGALRM, before)
 
 
@@ -100,7 +100,7 @@ def test_work_does_not_stop_amid_a_call_that_may_be_of_compiled_code():
 async def test_a_statement_that_is_stopped_at_every_place_has_its_result(monkeypatch):
     monkeypatch.setattr(alarm, "GRACE_SECONDS", alarm.RETRY_SECONDS)
     monkeypatch.setattr(alarm.Alarm._set, "__defaults__", (alarm.RETRY_SECONDS,))
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 0.0)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 0.0)
     columns = ", ".join(f"c{n} int DEFAULT {n} CHECK (c{n} >= 0)" for n in range(30))
     total = " + ".join(f"c{n}" for n in range(30))
 

@@ -21,7 +21,7 @@ LINES_MAX = 600
 FILES_IN_FOLDER_MAX = 44
 
 DOORS = {
-    "greenlet": {"adapters/pacing.py", "adapters/stacks.py"},
+    "greenlet": {"scheduler/slices.py", "scheduler/stacks.py"},
     "rocksdict": {
         "storage/rocksdb/checks.py",
         "storage/rocksdb/errors.py",

@@ -44,6 +44,7 @@ class Noting(Counting):
     """Also keeps what is buried."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.trees: list[Any] = []
 
     def bury_tree(self, tree: Any) -> None:
@@ -55,7 +56,7 @@ def pacer() -> Iterator[Noting]:
     made = Noting()
     yielding.use(made)
     yield made
-    yielding.use(yielding.Pacer())
+    yielding.use(None)
 
 
 def oid_of(name: str) -> int:

@@ -33,7 +33,7 @@ async def test_each_step_may_end_a_turn(name):
         try:
             await run_script(session, CASES[name])
         finally:
-            yielding.use(yielding.Pacer())
+            yielding.use(None)
         assert counting.breaths >= STEPS
 
 

@@ -10,14 +10,14 @@ import weakref
 from collections.abc import Iterator
 from functools import partial
 from itertools import pairwise
+from time import perf_counter
 from types import SimpleNamespace
 
 import pytest
 
-from shardforge.adapters import pacing
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.scheduler import yielding
+from shardforge.scheduler import freeing, slices, yielding
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
@@ -32,10 +32,10 @@ pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in th
 @pytest.fixture(autouse=True)
 def short_turns(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Every turn is over at once, so that each breath is seen."""
-    monkeypatch.setattr(pacing, "TURN_SECONDS", -1.0)
-    yielding.use(pacing.ClockPacer())
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1.0)
+    yielding.use(slices.Scheduler(perf_counter))
     yield
-    yielding.use(yielding.Pacer())
+    yielding.use(None)
 
 
 def deep(breaths: int, depth: int = 20) -> int:
@@ -65,13 +65,13 @@ async def test_others_have_a_turn_at_each_breath() -> None:
     assert working.result() == 50
 
 
-@pytest.mark.parametrize(("others_take", "expected"), [(0.0, pacing.LOOP_TURNS), (0.4, 4), (2.0, 2)])
+@pytest.mark.parametrize(("others_take", "expected"), [(0.0, slices.LOOP_TURNS), (0.4, 4), (2.0, 2)])
 async def test_after_a_whole_turn_others_have_many_short_ones_or_as_long(
     monkeypatch: pytest.MonkeyPatch, others_take: float, expected: int
 ) -> None:
     now, count, counts = 0.0, 0, list[int]()
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
-    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
+    yielding.use(slices.Scheduler(lambda: now))
 
     async def work() -> None:
         nonlocal now
@@ -94,8 +94,8 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
     monkeypatch: pytest.MonkeyPatch, inner: str
 ) -> None:
     now = 0.0
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
-    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
+    yielding.use(slices.Scheduler(lambda: now))
 
     def piece() -> None:
         nonlocal now
@@ -150,7 +150,7 @@ async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -
         columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
         prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
         making = asyncio.ensure_future(yielding.preemptible(one.run(prepared)))
-        for _ in range(30 * pacing.LOOP_TURNS):
+        for _ in range(30 * slices.LOOP_TURNS):
             await asyncio.sleep(0)
         await run(other, "DROP TABLE t")
         with pytest.raises(DatabaseError, match='relation "t" does not exist'):
@@ -159,8 +159,8 @@ async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -
 
 async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     now, count, counts = 0.0, 0, list[int]()
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
-    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
+    yielding.use(slices.Scheduler(lambda: now))
 
     async def work() -> None:
         nonlocal now
@@ -174,13 +174,13 @@ async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypa
     while not working.done():
         await asyncio.sleep(0)
         count += 1
-    assert counts == [1, 1, pacing.LOOP_TURNS] * 2
+    assert counts == [1, 1, slices.LOOP_TURNS] * 2
 
 
 async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: pytest.MonkeyPatch) -> None:
     now, order = 0.0, list[int | None]()
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
-    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
+    yielding.use(slices.Scheduler(lambda: now))
 
     async def work(number: int) -> None:
         nonlocal now
@@ -197,7 +197,7 @@ async def test_others_come_between_any_two_turns_of_much_long_work(monkeypatch: 
         order.append(None)
     assert [number for number in order if number is not None] == [0, 1, 2] * 3
     places = [place for place, number in enumerate(order) if number is not None]
-    assert all(behind - place >= pacing.LOOP_TURNS for place, behind in pairwise(places[:7]))
+    assert all(behind - place >= slices.LOOP_TURNS for place, behind in pairwise(places[:7]))
 
 
 async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
@@ -215,7 +215,7 @@ async def test_a_flow_is_cancelled_while_it_waits_for_its_next_turn() -> None:
 
 async def test_work_that_is_not_paced_may_wait_for_its_next_turn() -> None:
     async def work() -> None:
-        await yielding.next_turn()
+        await yielding.yield_now(queued=True)
 
     assert await counting(asyncio.ensure_future(work())) > 1
 
@@ -224,7 +224,7 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial
     class Leaf:
         """Counted as long as it is there."""
 
-    leaves = [Leaf() for _ in range(3 * pacing.BURIED_AT_ONCE)]
+    leaves = [Leaf() for _ in range(3 * freeing.BURIED_AT_ONCE)]
     alive, shared = weakref.WeakSet(leaves), [leaves[0]]
     burial = yielding.Burial(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
     del leaves, burial
@@ -237,7 +237,7 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial
 
 
 async def test_many_rows_are_freed_little_by_little() -> None:
-    rows = list(range(5 * pacing.BURIED_AT_ONCE))
+    rows = list(range(5 * freeing.BURIED_AT_ONCE))
     yielding.bury(rows)
     left = [len(rows)]
     while rows:
@@ -251,9 +251,9 @@ async def test_many_rows_are_freed_little_by_little() -> None:
 
 
 async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, rows, order = 0.0, list(range(4 * pacing.BURIED_AT_ONCE)), ""
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 1.0)
-    monkeypatch.setattr(pacing, "perf_counter", lambda: now)
+    now, rows, order = 0.0, list(range(4 * freeing.BURIED_AT_ONCE)), ""
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
+    yielding.use(slices.Scheduler(lambda: now))
 
     async def work() -> None:
         nonlocal now, order
@@ -269,7 +269,7 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
         await asyncio.sleep(0)
         order += "." if len(rows) == left else "f"
     assert order.replace(".", "") == "wf" * 4
-    assert min(map(len, order.replace("f", "w").split("w")[1:-1])) >= pacing.LOOP_TURNS - 2
+    assert min(map(len, order.replace("f", "w").split("w")[1:-1])) >= slices.LOOP_TURNS - 2
     await workers
 
 
@@ -277,7 +277,7 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
     class Leaf(str):
         __slots__ = ("__weakref__",)
 
-    many = 5 * pacing.BURIED_AT_ONCE
+    many = 5 * freeing.BURIED_AT_ONCE
     alive = weakref.WeakSet[Leaf]()
     document = Jsonb(LongList([[{"b": Leaf(number)} for number in range(many)], ["kept"]]))
     alive.update(item["b"] for item in document.value[0])
@@ -288,7 +288,7 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
         await asyncio.sleep(0)
         left.append(len(alive))
     assert left[0] == many
-    assert max(before - after for before, after in itertools.pairwise(left)) <= pacing.BURIED_AT_ONCE
+    assert max(before - after for before, after in itertools.pairwise(left)) <= freeing.BURIED_AT_ONCE
     assert other.value == ["kept"]
 
 

@@ -19,6 +19,7 @@ from shardforge.errors import (
     unsupported,
 )
 from shardforge.scheduler import sliced, yielding
+from shardforge.scheduler.yielding import yield_now
 from shardforge.server.formats import ParameterDecoder, decoded
 from shardforge.server.grpc.access import Client, Credentials
 from shardforge.server.grpc.calls import Call
@@ -285,7 +286,7 @@ class _Run:
         async for batch in outcome.batches or once(outcome.rows or []):
             for start in range(0, len(batch), SLICE_ROWS):
                 writer.add(batch[start : start + SLICE_ROWS])
-                await asyncio.sleep(0)  # other clients and other nodes are served too
+                await yield_now()  # other clients and other nodes are served too
         tag = outcome.complete(writer.count)
         return writer.finish(f"SELECT {writer.count}" if tag == "SELECT" else tag)
 

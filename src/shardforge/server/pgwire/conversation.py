@@ -124,9 +124,7 @@ class Conversation:
                     await output.drained()
                 elif self._now_ns() > self._slice_ends:
                     if self._slice_ends:
-                        await (
-                            yielding.next_turn() if len(self._connection.coming) > SLICE_MESSAGES else asyncio.sleep(0)
-                        )
+                        await yielding.yield_now(queued=len(self._connection.coming) > SLICE_MESSAGES)
                     self._slice_ends = self._now_ns() + SLICE_NS
             except asyncio.CancelledError:
                 self._connection.put_back(kind, body)  # the next session may answer it

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import yield_now, yield_point
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
@@ -174,7 +174,7 @@ class Output:
         try:
             for part in parts:
                 self._write(part)
-                await (asyncio.sleep(0) if self._writable is None else asyncio.shield(self._writable))
+                await (yield_now() if self._writable is None else asyncio.shield(self._writable))
         finally:  # whatever ends it, a message that has begun is whole
             for part in parts:
                 self._write(part)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Applied, Command, applied_of, decode, is_split, may_ingest
 from shardforge.shard.consensus import LogReader, encode_membership, found
 from shardforge.shard.log import ShardLog
@@ -296,7 +297,7 @@ class Repair:
                     raise replica.engine.damage or DamageError("data is damaged")
                 for entry in entries:
                     await self._apply_again(replay, entry)
-                await asyncio.sleep(0)
+                await yield_now()
         finally:
             self._with.cache_memory.leave(replay.cache)
 

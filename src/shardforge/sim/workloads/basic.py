@@ -28,6 +28,7 @@ from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.seats import Seats
 from shardforge.sim.workloads.tickets import Tickets
+from shardforge.sim.workloads.twins import Twins
 from shardforge.sql.session.session import Session
 
 KEYS = 4
@@ -446,6 +447,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "ledger": Ledger,
     "holders": Holders,
     "seats": Seats,
+    "twins": Twins,
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")

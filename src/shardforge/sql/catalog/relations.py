@@ -166,11 +166,11 @@ class VirtualContext(Protocol):
         ...
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> Sequence[Position]:
-        """Where these sequences are. Raises: MustWaitError, until all are read."""
+        """Where these sequences are."""
         ...
 
     def large_objects(self) -> Sequence[LargeObject]:
-        """The large objects of the database. Raises: MustWaitError, until all are read."""
+        """The large objects of the database."""
         ...
 
     def prepared_statements(self) -> Iterable[tuple[str, str, int | None, tuple[int, ...], bool]]:

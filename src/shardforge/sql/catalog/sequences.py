@@ -1,9 +1,8 @@
 """Sequences and row numbers: values reserved in the meta shard ahead of use, handed out from memory.
 
 A reservation is a small transaction of its own that is never rolled back; after a crash a sequence goes on after
-the last reserved value, so no value comes twice (32 ahead, as PostgreSQL logs). Functions are called in the middle of
-a synchronous expression and cannot wait: when the cache is empty they raise `MustWaitError` (`functions.waiting`), and
-whoever evaluates the row waits and evaluates it again, with the values that it has got already.
+the last reserved value, so no value comes twice (32 ahead, as PostgreSQL logs). When the reserved values are used
+up, `nextval` waits amid its expression for the next reservation.
 
 `SequenceState` holds what is one session's: currval and lastval; `SequenceFunctions` are the SQL functions.
 Source: PostgreSQL 15, src/backend/commands/sequence.c.
@@ -16,10 +15,10 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from shardforge.errors import QueryError, TransactionError
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.functions.draws import Draws
-from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -285,17 +284,19 @@ class SequenceFunctions:
         self._user = state.user
 
     def nextval(self, oid: int) -> int:
-        """The next value. Raises: MustWaitError; 2200H when used up."""
+        """The next value. Raises: 2200H when used up."""
         sequence = defined(self._user, oid)
         state = self._state
         if state.modes.reads_only and not sequence.temporary_session:
             raise _read_only("nextval()")
         known = state.draws.again(sequence.storage_id)
         value = known if isinstance(known, int) else self._store.take(sequence)
-        if value is None:
+        while value is None:
             wanted = state.wanted
             state.wanted = min(wanted * 2, MOST_AHEAD)
-            raise MustWaitError(lambda: self._user.locked(oid, partial(self._store.reserve, wanted=wanted)))
+            wait_here(self._user.locked(oid, partial(self._store.reserve, wanted=wanted)))
+            sequence = defined(self._user, oid)  # DDL may have come first
+            value = self._store.take(sequence)
         if known is None:
             state.draws.record(sequence.storage_id, value)
         state.current[sequence.id] = value
@@ -317,8 +318,8 @@ class SequenceFunctions:
             raise QueryError("lastval is not yet defined in this session", "55000")
         return last
 
-    def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
-        """What sets the position, at once and whatever becomes of the transaction. Raises: 22003."""
+    def setval(self, oid: int, value: int, called: bool) -> None:
+        """Set the position, at once and whatever becomes of the transaction. Raises: 22003."""
         sequence = defined(self._user, oid)
         if not sequence.minimum <= value <= sequence.maximum:
             raise QueryError(
@@ -329,12 +330,8 @@ class SequenceFunctions:
         state = self._state
         if state.modes.reads_only and not sequence.temporary_session:
             raise _read_only("setval()")
-
-        async def store() -> None:
-            state.draws.forget(sequence.storage_id)
-            await self._user.locked(oid, partial(self._store.set, value=value, called=called))
-            if called:
-                state.current[sequence.id] = value
-                state.last = sequence.id
-
-        return store
+        state.draws.forget(sequence.storage_id)
+        wait_here(self._user.locked(oid, partial(self._store.set, value=value, called=called)))
+        if called:
+            state.current[sequence.id] = value
+            state.last = sequence.id

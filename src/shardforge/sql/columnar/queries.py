@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar.answers import Row, Writer, columns_of, rows_of
@@ -91,7 +91,7 @@ class ColumnarQueries:
                 batch, answers = part
                 for start in range(0, batch.num_rows, BATCH_ROWS):
                     yield rows_of(batch.slice(start, BATCH_ROWS), answers)
-                    await asyncio.sleep(0)  # others have their turns
+                    await yield_now()  # others have their turns
 
     async def answer(self, query: tree.Query, run: Run, *, ordered: bool = True) -> AsyncGenerator[Part | None, None]:
         """DuckDB's result, and what its columns mean. A single None: there is none."""
@@ -145,4 +145,4 @@ class ArrowAnswers:
                     yield None
                     return
                 yield columns_of(*part, self._schema, self._writers)
-                await asyncio.sleep(0)  # others have their turns
+                await yield_now()  # others have their turns

@@ -52,12 +52,12 @@ class Aggregate(Operator):
             groupings = [_Groups(self, places, run, accounts.enter_context(Account(run))) for places in self._sets]
             async with aclosing(self._source.batches(run)) as source:
                 async for batch in source:
-                    await run.yield_point(len(batch))
+                    yield_point()
                     for groups in groupings:
                         groups.add(batch)
             for groups in groupings:
                 for rows in groups.finished():
-                    await run.yield_point(len(rows))
+                    yield_point()
                     yield rows
 
     def masks(self, places: Sequence[int]) -> Row:

@@ -29,8 +29,6 @@ from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
 
 REMEMBERED_MAX = 10_000
-ROWS_OF_A_RUN = 20
-"""What running a subquery counts for, in rows of work."""
 _UNKNOWN = object()
 
 
@@ -114,7 +112,7 @@ class Apply(Operator):
         return await self._remembered(run, key)
 
     async def _remembered(self, run: Run, key: tuple[Any, ...]) -> Any:
-        await run.yield_point(ROWS_OF_A_RUN)
+        yield_point()
         memory: dict[tuple[Any, ...], Any] = run.memo.setdefault(self, {})
         found = memory.get(key, _UNKNOWN)
         if found is _UNKNOWN:

@@ -18,7 +18,6 @@ from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators import Batches, Operator, chunks
-from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types.values import Array
@@ -82,7 +81,7 @@ class VirtualScan(Operator):
         lasts = context is whole and self._table.kind == "r"
         rows: list[tuple[Any, ...]] | None = run.memo.get((self, _ALL_ROWS)) if lasts else None
         if rows is None:
-            rows = await self._made(context)
+            rows = self._made(context)
             if lasts:
                 run.memo[self, _ALL_ROWS] = rows
         for batch in chunks(rows):
@@ -115,14 +114,10 @@ class VirtualScan(Operator):
         column, values = asked[-1]
         return context.only(found, self._names[column], frozenset(values))
 
-    async def _made(self, context: VirtualContext) -> list[tuple[Any, ...]]:
+    def _made(self, context: VirtualContext) -> list[tuple[Any, ...]]:
         pick, suffix = self._pick, (self._table.id,)
-        while True:
-            made: list[tuple[Any, ...]] = Pile()
-            try:
-                for row in self._table.rows(context):
-                    made.append(tuple(pick((*row, *suffix))))
-                    yield_point()
-                return made
-            except MustWaitError as must:  # the context keeps what it waits for
-                await must.wait()
+        made: list[tuple[Any, ...]] = Pile()
+        for row in self._table.rows(context):
+            made.append(tuple(pick((*row, *suffix))))
+            yield_point()
+        return made

@@ -6,7 +6,6 @@ state of an execution, so one plan may run many times at once: all of it is here
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from sys import getsizeof
@@ -14,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, due, each
+from shardforge.scheduler.yielding import bury, each, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
@@ -32,12 +31,9 @@ NO_LIMIT = sys.maxsize
 AS_FETCHED = -1
 """For how many rows of a query are wanted: nobody knows, and other statements run between them."""
 DEFAULT_WORK_MEMORY = 256 * 1024 * 1024
-ROWS_BEFORE_PAUSE = 2_000
-WRITE_WORK = 8
-"""How many rows are read in the time that it takes to change one."""
 BATCH_ROWS = 1024
 """Rows that an operator hands on at once, about."""
-PORTION_ROWS = ROWS_BEFORE_PAUSE // WRITE_WORK
+PORTION_ROWS = 250
 """Rows that are changed between two pauses: some ten milliseconds, and a heartbeat is due every fifty."""
 
 
@@ -168,7 +164,7 @@ class Run:
     """
 
     __slots__ = (
-        "account",
+        "_account",
         "after",
         "ctes",
         "eval",
@@ -186,7 +182,6 @@ class Run:
         "seen_max",
         "stops",
         "transaction",
-        "work",
         "written",
     )
 
@@ -206,14 +201,12 @@ class Run:
         self.resumes = False
         """Whether locked rows go out as they are fetched, so that the statement cannot begin again."""
         self.memory = 0
-        self.work = 0
         self.seen = 0
         """Rows read of tables."""
         self.seen_max = NO_LIMIT
         self.has_seen: Callable[[], None] | None = None
         """Told once when there are more. Raises ManyRowsError, or nothing."""
-        self.account = Account(self)
-        """What is kept to the end of the statement."""
+        self._account: Account | None = None
         self.written: KeyTable[None] | None = None
         """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
         self.failed: int | None = None
@@ -224,6 +217,13 @@ class Run:
         """Whether it has made them, and that work is being done."""
         self.redefined: CatalogSnapshot | None = None
         """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
+
+    @property
+    def account(self) -> Account:
+        """The account of what is kept to the statement's end. It makes a cycle, so it is made only when needed."""
+        if self._account is None:
+            self._account = Account(self)
+        return self._account
 
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Write a key."""
@@ -255,7 +255,7 @@ class Run:
         for pending in each(queued):
             transaction.writes.hidden = None
             await pending.work(self)
-            await self.yield_point(WRITE_WORK)
+            yield_point()
         transaction.writes.hidden = None
         bury(queued)
 
@@ -267,20 +267,9 @@ class Run:
             if self.has_seen is not None:
                 self.has_seen()
 
-    async def yield_point(self, rows: int) -> None:
-        """Let other sessions run after much work; a cancellation or time-out takes effect here.
-
-        `rows`: as many as would have been read for the work that was done. What blocks the node for longer than an
-        election timeout costs its leadership.
-        """
-        self.work += rows
-        if self.work >= ROWS_BEFORE_PAUSE or due():
-            self.work = 0
-            await asyncio.sleep(0)
-
-    async def changed(self, rows: int) -> None:
+    async def changed(self) -> None:
         """Let others run after a portion of changes, and what a large transaction wrote leave the memory."""
-        await self.yield_point(WRITE_WORK * rows)
+        yield_point()
         await self.transaction.stream()
 
     def hold_bytes(self, size: int) -> None:

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import NO_LIMIT, Run
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
-
-KEYS_OF_A_ROW = 4
-"""How many keys are counted in the time that it takes to read a row."""
 
 
 class CountRows(Operator):
@@ -30,7 +28,7 @@ class CountRows(Operator):
         async with aclosing(run.transaction.count(access.spans((), run))) as counts:
             async for count in counts:
                 total += count
-                await run.yield_point(count // KEYS_OF_A_ROW)
+                yield_point()
         usage.of(access.used).rows_read += total
         if large is not None and total > large.rows_min:
             large.prepare(table)

@@ -185,7 +185,7 @@ async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
                 held.pop(0).close()
             if not working.count:
                 return
-            await run.yield_point(working.count + 20)
+            yield_point()
             plan, last = step, working
     finally:
         for one in held:

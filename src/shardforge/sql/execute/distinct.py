@@ -107,7 +107,7 @@ class Distinct(Operator):
                     late.spill()
                     sorting.release()
             for pairs in late.ordered():
-                await run.yield_point(len(pairs))
+                yield_point()
                 yield [row for _, row in pairs]
 
 
@@ -128,7 +128,7 @@ async def _first_rows(run: Run, keys: Keys, operators: Sequence[Operator]) -> Ba
                     if fresh:
                         yield fresh
         for rows in firsts.others():
-            await run.yield_point(len(rows))
+            yield_point()
             if rows:
                 yield rows
 
@@ -174,7 +174,7 @@ class SetOperation(Operator):
                     if kept:
                         yield kept
             for rows in counted.others():
-                await run.yield_point(len(rows))
+                yield_point()
                 if rows:
                     yield rows
 

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
@@ -255,6 +256,8 @@ class Executable:
             self._was_large = True
         else:
             return
+        finally:
+            run.has_seen = None  # it refers to the run, which the cycle would keep
         async with aclosing(large.batches(query, Run(context, params))) as found:
             async for answer in found:
                 if answer is None:
@@ -306,7 +309,7 @@ class Executable:
                 with Running(context, self.plan.root):
                     count += await root.insert(portion, run)
                 done += len(portion)
-                await run.changed(len(portion))
+                await run.changed()
         except DatabaseError as error:
             if run.failed is not None:
                 blame(done + run.failed, error)
@@ -337,7 +340,7 @@ class Executable:
             for portion in portions:
                 await insertion.insert(portion, run)
                 done += len(portion.keys)
-                await run.changed(len(portion.keys))
+                await run.changed()
         except DatabaseError as error:
             if run.failed is not None:
                 blame(done + run.failed, error)
@@ -360,7 +363,7 @@ class Executable:
             for portion in portions(rows):
                 await root.check(portion, run)
                 done += len(portion)
-                await run.yield_point(len(portion))
+                yield_point()
         except DatabaseError as error:
             if run.failed is not None:
                 blame(done + run.failed, error)

@@ -17,7 +17,6 @@ from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.operators import Batches, Operator
-from shardforge.sql.execute.rows import evaluated_once, may_wait
 from shardforge.sql.functions.contrib.tablefunc import table_reader
 from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
 from shardforge.sql.types import oids
@@ -63,7 +62,7 @@ class FunctionScan(Operator):
         self._ordinality = ordinality
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        sources = [iter(await evaluated_once(function, (), run)) for function in self._functions]
+        sources = [iter(function((), run)) for function in self._functions]
         missing = object()
         joined = zip_longest(*sources, fillvalue=missing)
         number = 0
@@ -87,7 +86,7 @@ class FunctionScan(Operator):
                 if self._ordinality:
                     values.append(number)
                 rows.append(tuple(values))
-            await run.yield_point(len(rows))
+            yield_point()
             yield rows
 
 
@@ -158,7 +157,6 @@ class ProjectSet(Operator):
         layout = dict(source.layout)
         for place in range(len(sets)):
             layout[_set_column(place)] = width + place
-        self._may_wait = may_wait(tuple(outputs))
         self._sets = [_as_records(call, compile_set(call, source.layout)) for call in sets]
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
@@ -168,18 +166,11 @@ class ProjectSet(Operator):
         async with aclosing(self._source.batches(run)) as source:
             async for batch in source:
                 for row in batch:
-                    for items in zip_longest(
-                        *[
-                            await evaluated_once(values, row, run) if self._may_wait else values(row, run)
-                            for values in self._sets
-                        ]
-                    ):
+                    for items in zip_longest(*[values(row, run) for values in self._sets]):
                         full = (*row, *items)
-                        out.append(
-                            await evaluated_once(self._row, full, run) if self._may_wait else self._row(full, run)
-                        )
+                        out.append(self._row(full, run))
                         if len(out) >= BATCH_ROWS:
-                            await run.yield_point(len(out))
+                            yield_point()
                             yield out
                             out = []
         if out:

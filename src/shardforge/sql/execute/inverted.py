@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.execute.context import BATCH_ROWS, Run
@@ -101,7 +102,7 @@ class InvertedReader:
             async for chunk in chunks:
                 yield [value for _, value in chunk]
                 if len(chunk) >= BATCH_ROWS:
-                    await run.yield_point(len(chunk))
+                    yield_point()
 
     def _spans(self, term: Any) -> list[Span]:
         if not term.prefix:

@@ -263,7 +263,7 @@ class HashJoin(_Join):
                             if at_once
                             else self._join_each(part, table, run, met, out)
                         ):
-                            await run.yield_point(len(full))
+                            yield_point()
                             yield full
                         yield_point()
                     if out and run.stops:
@@ -314,7 +314,7 @@ class HashJoin(_Join):
                 lefts.add(self._left_keys(batch, run), batch)
         for left, right in zip(lefts, rights, strict=True):
             for out in self._on_disk(left, right, run):
-                await run.yield_point(len(out))
+                yield_point()
                 if out:
                     yield out
 
@@ -405,7 +405,7 @@ class NestedLoop(_Join):
                     async for batch in source:
                         lefts.add(batch)
                 for out in self._on_disk(lefts, kept.file, run):
-                    await run.yield_point(len(out))
+                    yield_point()
                     if out:
                         yield out
                 return
@@ -414,7 +414,7 @@ class NestedLoop(_Join):
             async with aclosing(self.as_needed(self._left.batches(run), run)) as source:
                 async for batch in source:
                     for row in batch:
-                        await run.yield_point(len(rights))
+                        yield_point()
                         for full in self._add(row, rights, run, met, out):
                             yield full
                     if out and run.stops:
@@ -436,7 +436,7 @@ class NestedLoop(_Join):
                     alone = True
                     async with aclosing(self._right.batches(run)) as found:
                         async for rights in found:
-                            await run.yield_point(len(rights))
+                            yield_point()
                             joined = self._matching(row, rights, run)
                             if not joined:
                                 continue
@@ -455,7 +455,7 @@ class NestedLoop(_Join):
                         yield out
                         out = []
                         size = min(size * 2, BATCH_ROWS)
-                    await run.yield_point(1)
+                    yield_point()
         if out:
             yield out
 

@@ -8,12 +8,12 @@ Source: PostgreSQL 15, src/backend/storage/large_object/inv_api.c.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
 
 from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.catalog.large_objects import PAGE, LargeObject, LargeObjectTables, missing
 from shardforge.sql.execute.dml.rowwriter import RowWriter
@@ -73,7 +73,7 @@ class LargeObjectStore:
                     for begin in range(0, len(chunk), PORTION):
                         rows = [(key, decode(value)) for key, value in chunk[begin : begin + PORTION]]
                         yield [(key, row[1], row[2]) for key, row in rows]
-                        await asyncio.sleep(0)
+                        await yield_now()
 
     async def size(self, transaction: Transaction, oid: int) -> int:
         """How many bytes an object has."""
@@ -120,7 +120,7 @@ class LargeObjectStore:
                     old = await self._newest(transaction, oid, number)
                     piece = old[:place].ljust(place, b"\0") + piece + old[place + len(piece) :]
                 self._put_page(transaction, oid, number, piece)
-            await asyncio.sleep(0)
+            await yield_now()
             await transaction.stream()
 
     def _put_page(self, transaction: Transaction, oid: int, number: int, data: bytes) -> None:

@@ -12,6 +12,7 @@ import math
 from contextlib import aclosing
 from typing import Final
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.execute.access import AccessReader, Pairs
@@ -57,7 +58,7 @@ class NearestRows(Operator):
                 rows = self._passing(chunk, run)
                 if rows:
                     yield rows
-                await run.yield_point(len(chunk))
+                yield_point()
 
     def _passing(self, chunk: Pairs, run: Run) -> list[Row]:
         rows = self._whole.reader.rows(chunk)

@@ -19,15 +19,12 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
-from shardforge.sql.execute.expressions import Function, compile_expression, layout_of
+from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
     acts,
     constant_test,
-    evaluated,
-    evaluated_once,
     filter_function,
     has_effects,
-    kept,
     may_wait,
     project_function,
     row_function,
@@ -122,11 +119,11 @@ class ValuesScan(Operator):
         super().__init__(columns)
         self.selective = True
         self._rows = [row_function(row, {}) for row in lists]
-        self._may_wait = may_wait(tuple(lists))
-        self.acts = self._may_wait and acts(tuple(lists))
+        waits = may_wait(tuple(lists))
+        self.acts = waits and acts(tuple(lists))
         """Whether each row is to be used before the next one is computed."""
-        self.has_effects = self._may_wait and has_effects(tuple(lists))
-        self.single: Function | None = self._rows[0] if len(self._rows) == 1 and not self._may_wait else None
+        self.has_effects = waits and has_effects(tuple(lists))
+        self.single: Function | None = self._rows[0] if len(self._rows) == 1 and not waits else None
         """The one row, when there is one and it never has to wait."""
 
     def __len__(self) -> int:
@@ -135,16 +132,14 @@ class ValuesScan(Operator):
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         size = 1 if self.acts or (run.stops and self.has_effects) else BATCH_ROWS
         for start in range(0, len(self._rows), size):
-            yield await self._evaluated(self._rows[start : start + size], run)
+            yield self._evaluated(self._rows[start : start + size], run)
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
-        rows = await self._evaluated(self._rows, run)
+        rows = self._evaluated(self._rows, run)
         (account or run.account).hold(rows)
         return rows
 
-    async def _evaluated(self, functions: Sequence[Function], run: Run) -> list[Row]:
-        if self._may_wait:
-            return [await evaluated_once(function, (), run) for function in functions]
+    def _evaluated(self, functions: Sequence[Function], run: Run) -> list[Row]:
         return [function((), run) for part in parts(functions) for function in part]
 
 
@@ -163,9 +158,7 @@ class Filter(Operator):
         super().__init__(source.columns)
         self._source = source
         self._filter = filter_function(condition, source.layout)
-        self._test = compile_expression(condition, source.layout)
-        self._may_wait = may_wait(condition)
-        self.has_effects = self._may_wait and has_effects(condition)
+        self.has_effects = has_effects(condition)
         self._constant = constant_test(condition)
         self.selective = source.selective
 
@@ -181,7 +174,7 @@ class Filter(Operator):
         keep = self._filter
         async with aclosing(self.as_needed(self._source.batches(run), run)) as source:
             async for batch in source:
-                rows = await kept(self._test, batch, run) if self._may_wait else keep(batch, run)
+                rows = keep(batch, run)
                 if rows:
                     yield rows
 
@@ -192,9 +185,9 @@ class Project(Operator):
     def __init__(self, source: Operator, columns: tuple[ColumnId, ...], outputs: Sequence[Expression]) -> None:
         super().__init__(columns)
         self._source = source
-        self._may_wait = may_wait(tuple(outputs))
-        self._acts = self._may_wait and acts(tuple(outputs))
-        self.has_effects = self._may_wait and has_effects(tuple(outputs))
+        waits = may_wait(tuple(outputs))
+        self._acts = waits and acts(tuple(outputs))
+        self.has_effects = waits and has_effects(tuple(outputs))
         self._row = row_function(outputs, source.layout)
         self._project = project_function(outputs, source.layout)
         self._passed = {
@@ -216,9 +209,7 @@ class Project(Operator):
             async for batch in source:
                 if self._acts:
                     for row in batch:  # whoever inserts it does so before the next one is computed
-                        yield [await evaluated_once(self._row, row, run)]
-                elif self._may_wait:
-                    yield await evaluated(self._row, batch, run)
+                        yield [self._row(row, run)]
                 else:
                     yield project(batch, run)
 

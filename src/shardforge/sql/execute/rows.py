@@ -1,8 +1,4 @@
-"""Functions over many rows at once, so that the loop is here and not around a call.
-
-Calls that may have to wait (nextval with nothing in memory, pg_sleep) raise `MustWaitError` amid an expression;
-`evaluated` goes on with the row that waited, so the rows before it keep their values.
-"""
+"""Functions over many rows at once, so that the loop is here and not around a call."""
 
 from __future__ import annotations
 
@@ -10,13 +6,12 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
-from shardforge.scheduler.yielding import each, parts
+from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.functions.waiting import waited
 from shardforge.sql.plan.partitions import MayHold
 from shardforge.sql.types.registry import sort_key
 
@@ -24,7 +19,7 @@ RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
 
 def may_wait(values: Any) -> bool:
-    """Whether evaluating may raise MustWaitError: volatile functions, and all that are written in SQL or PL/pgSQL."""
+    """Whether evaluating may wait: in volatile functions, and in all that are written in SQL or PL/pgSQL."""
     calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
     return any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
 
@@ -115,22 +110,6 @@ def _offset(expression: Expression, layout: Layout) -> int | None:
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
-
-
-async def evaluated(function: Function, rows: Sequence[Row], run: Run) -> list[Any]:
-    """`function` of each row, waiting where it must."""
-    return [await evaluated_once(function, row, run) for row in each(rows)]
-
-
-async def evaluated_once(function: Function, row: Row, run: Run) -> Any:
-    """`function` of one row, waiting where it must."""
-    return await waited(lambda: function(row, run), run.eval)
-
-
-async def kept(test: Function, rows: Sequence[Row], run: Run) -> list[Row]:
-    """The rows for which the condition is true, waiting where it must."""
-    wanted = await evaluated(test, rows, run)
-    return [row for row, true in zip(rows, wanted, strict=True) if true]
 
 
 def key_function(keys: Sequence[Expression], layout: Layout) -> Callable[[Row, Any], tuple[Any, ...]]:

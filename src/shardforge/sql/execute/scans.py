@@ -7,16 +7,17 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import Any, Final
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.expressions import Layout, compile_expression
+from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.execute.own_rows import has_own, own_last
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
-from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, has_effects, kept, may_wait
+from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, has_effects, may_wait
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.txn.coordinator import RemoteFilter
 
@@ -171,12 +172,9 @@ class TableScanOperator(Operator):
         self.filter: RowsFunction | None = (
             None if node.condition is None else filter_function(node.condition, self.layout)
         )
-        self._test = (
-            compile_expression(node.condition, self.layout)
-            if node.condition is not None and may_wait(node.condition)
-            else None
-        )
-        self.has_effects = self._test is not None and has_effects(node.condition)
+        self.may_wait = may_wait(node.condition)
+        """Whether its condition may have to wait for something."""
+        self.has_effects = self.may_wait and has_effects(node.condition)
         self._constant = constant_test(node.condition)
         self._in_any_order = not node.order and node.access.whole and self.access.primary
         self._maker = self._remote_filter_maker()
@@ -204,21 +202,14 @@ class TableScanOperator(Operator):
             rows_wanted = rows_wanted // access.spans + 1  # of each span
         return RemoteFilter(lambda: maker.make(run), rows_wanted)
 
-    @property
-    def may_wait(self) -> bool:
-        """Whether its condition may have to wait for something."""
-        return self._test is not None
-
-    async def passing(self, rows: list[Row], run: Run) -> list[Row]:
+    def passing(self, rows: list[Row], run: Run) -> list[Row]:
         """Those of the rows that pass its condition."""
-        if self._test is not None:
-            return await kept(self._test, rows, run)
         return rows if self.filter is None else self.filter(rows, run)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:
         if self._constant is not None and not self._constant((), run):
             return
-        filter_rows, rows_of, test = self.filter, self.reader.rows, self._test
+        filter_rows, rows_of = self.filter, self.reader.rows
         # What is found is what is taken, unless some of it is filtered out or another table's.
         exact = filter_rows is None and self.access.owns is None
         writes = run.transaction.writes
@@ -229,11 +220,9 @@ class TableScanOperator(Operator):
         async with aclosing(self.as_needed(found, run)) as chunks:
             async for chunk in chunks:
                 rows = rows_of(chunk)
-                if test is not None:
-                    rows = await kept(test, rows, run)
-                elif filter_rows is not None:
+                if filter_rows is not None:
                     rows = filter_rows(rows, run)
                 if rows:
                     yield rows
                 if len(chunk) >= BATCH_ROWS:
-                    await run.yield_point(len(chunk))
+                    yield_point()

@@ -151,7 +151,7 @@ class Sort(Operator):
                     fresh = [item for item in fresh if best and item < best[-1]]
                 if fresh:  # no two have the same number, so rows are never compared
                     best = list(islice(heapq.merge(each(best), sorted(fresh)), wanted))
-                await run.yield_point(2 * len(batch))
+                yield_point()
         return [row for _, _, row in best]
 
 

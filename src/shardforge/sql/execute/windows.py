@@ -147,7 +147,7 @@ class Window(Operator):
             )
             await found.take(self._source.batches(run), account)
             for rows in self._partitions(found, run, partitions):
-                await run.yield_point(len(rows))
+                yield_point()
                 peers = Peers([order(row, run) for order in self._order] for row in rows)
                 results = [iter(compute(rows, peers, run)) for compute in self._calls]
                 for start in range(0, len(rows), BATCH_ROWS):

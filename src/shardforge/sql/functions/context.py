@@ -12,7 +12,6 @@ from typing import Any
 
 from shardforge.ports import Clock
 from shardforge.sql.functions.draws import Draws
-from shardforge.sql.functions.waiting import Steps
 from shardforge.sql.types.base import TypeSettings
 
 UNIX_EPOCH_TO_2000_US = 946_684_800_000_000
@@ -29,7 +28,6 @@ class EvalContext:
         "session",
         "settings",
         "statement_us",
-        "steps",
         "transaction_us",
     )
 
@@ -53,7 +51,6 @@ class EvalContext:
         self.transaction_us = transaction_us
         self.statement_us = statement_us
         self.clock = clock
-        self.steps = Steps()
 
     def clock_us(self) -> int:
         """The moment now, which moves within a statement (clock_timestamp)."""

@@ -6,9 +6,9 @@ Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_functi
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.polymorphic import enforce
 from shardforge.sql.bind.tree import Call, Param
@@ -17,12 +17,8 @@ from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.waiting import waited
 from shardforge.sql.routines.conversion import Given
 from shardforge.sql.types.registry import input_function
-
-if TYPE_CHECKING:
-    from shardforge.sql.routines.calls import Pace
 
 
 def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
@@ -42,19 +38,18 @@ class _Step:
         self._function: Function = compile_expression(call, {})
         self._evaluation = evaluation
 
-    async def __call__(self, *values: Any) -> Any:
+    def __call__(self, *values: Any) -> Any:
         given = Given(self._evaluation, values)
-        return await waited(partial(self._function, (), given), self._evaluation)
+        return self._function((), given)
 
 
-async def fold(
+def fold(
     evaluation: EvalContext,
     catalog: CatalogSnapshot,
     routine: Routine,
     types: Sequence[int],
     rows: Sequence[Sequence[Any]],
     result: int,
-    pace: Pace,
 ) -> Any:
     """The aggregate's value over some rows, whose arguments are of these types."""
     aggregate = routine.aggregate
@@ -71,13 +66,12 @@ async def fold(
         if transition.proisstrict and None in values:
             continue
         if begun:
-            state = await step(state, *values)
+            state = step(state, *values)
         else:  # the first value is the first state
             [state, *_], begun = values, True
-        if pace.step():
-            await pace.rest()
+        yield_point()
     if not aggregate.final:
         return state
     extra = types if aggregate.final_extra else ()
     final = _Step(row_of(catalog, aggregate.final), (state_type, *extra), result, evaluation)
-    return await final(state, *(None for _ in extra))
+    return final(state, *(None for _ in extra))

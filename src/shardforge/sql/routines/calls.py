@@ -7,7 +7,6 @@ Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, Exe
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions import polymorphic
@@ -29,7 +28,6 @@ from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.routines import Use
-from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.aggregates import fold
 from shardforge.sql.routines.assignment import field_rules, in_domain, put
@@ -47,7 +45,6 @@ from shardforge.sql.routines.syntax import Fragment, Target
 from shardforge.sql.routines.triggers import begin, result_of, trigger_body
 from shardforge.sql.routines.validation import check_returns
 from shardforge.sql.routines.variables import Names
-from shardforge.sql.routines.waiting import run_now
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
 
@@ -55,30 +52,8 @@ DEPTH_MAX: Final = 1000
 """Calls inside calls."""
 CONTEXT_MAX: Final = 10_000
 """Characters of an error's context."""
-STEPS_BEFORE_PAUSE: Final = 1_000
-"""Statements of bodies that run before other sessions do, in programs without a clock for that."""
 BODIES_MAX: Final = 500
 MakeCursor = Callable[[str, Any, bool], Any]
-
-
-class Pace:
-    """Lets other sessions run after many statements, whatever function they are in."""
-
-    __slots__ = ("_steps",)
-
-    def __init__(self) -> None:
-        self._steps = 0
-
-    def step(self) -> bool:
-        """Count a statement; whether it is time to `rest`."""
-        yield_point()  # by the clock, where there is one: a statement may take a millisecond as well as a microsecond
-        self._steps += 1
-        return self._steps >= STEPS_BEFORE_PAUSE
-
-    async def rest(self) -> None:
-        """Let others run. A cancellation or time-out takes effect here."""
-        self._steps = 0
-        await asyncio.sleep(0)
 
 
 class Bodies:
@@ -120,7 +95,6 @@ class Routines:
         self.make_cursor = make_cursor
         self.loops: list[Any] = []
         """The cursors of the FOR loops that run."""
-        self.pace = Pace()
         self.python = Interpreter(enabled=host.runs_python)
         self._languages = {"sql": run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}
         self._frames: list[Frame] = []
@@ -183,9 +157,9 @@ class Routines:
     # ---- functions -------------------------------------------------------------------------------
 
     def call(self, use: Use, values: Sequence[Any]) -> Any:
-        """The value of a function, for an expression. Raises: MustWaitError when the body has to wait."""
-        context = self._host.context().eval
-        return context.steps.once(lambda: run_now(context, self._called(use, values)))
+        """The value of a function, for an expression."""
+        self._host.context()  # it is brought up to date
+        return wait_here(self._called(use, values))
 
     def call_lazily(self, use: Use, argument: Callable[[int], Any]) -> Any:
         """`call` for a function that is not strict; a body of one expression computes the arguments that it needs."""
@@ -212,9 +186,7 @@ class Routines:
         routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
-            return await fold(
-                self._host.context().eval, self._host.catalog, routine, types, rows, use.result_type, self.pace
-            )
+            return fold(self._host.context().eval, self._host.catalog, routine, types, rows, use.result_type)
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
         transaction = self._host.transaction()
@@ -359,7 +331,7 @@ class Routines:
                 continue
             function = compile_expression(argument, {})
             given = Given(context.eval, params)
-            values.append(await waited(partial(function, (), given), context.eval))
+            values.append(function((), given))
             types.append(argument.type)
         body = self._body(routine, Use(routine.id, tuple(types), routine.result_type), "procedure")
         frame = Frame(body, self._host, context.eval, tuple(values))

@@ -22,8 +22,6 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.reshaping import run_undescribed
-from shardforge.sql.execute.rows import may_wait
-from shardforge.sql.functions.waiting import waited
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.conversion import Given, cast
 from shardforge.sql.routines.frame import Frame
@@ -43,7 +41,6 @@ class Value:
     """An expression that is evaluated by itself."""
 
     function: Function
-    waits: bool
     type: int
     shapes: dict[int, Shape]
     needs: tuple[Need, ...]
@@ -104,9 +101,7 @@ def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) ->
             rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
             if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
                 bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
-            return Value(
-                compile_expression(bound, {}), may_wait(bound), bound.type, meaning.shapes, environment.needs.listed()
-            )
+            return Value(compile_expression(bound, {}), bound.type, meaning.shapes, environment.needs.listed())
     return _prepare_query(frame, fragment, statement)
 
 
@@ -125,8 +120,6 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
         if plan.needs and frame.host.access is not None:
             frame.host.access.check(plan.needs)
         context = Given(frame.context, tuple(frame.values))
-        if plan.waits:
-            return await waited(lambda: plan.function((), context), frame.context), plan.type
         return plan.function((), context), plan.type
     found = await _run(frame, fragment, plan, 2)
     if len(found.columns) != 1:

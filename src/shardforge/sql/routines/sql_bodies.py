@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import BindEnvironment, tree, walk
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -32,12 +32,11 @@ _UNKNOWN: Final = object()
 
 async def run_sql(frame: Frame) -> Any:
     """Run a body: its value, or its rows when it returns a set. Raises: 42P13, 42804."""
-    body, pace = frame.body, frame.host.routines.pace
+    body = frame.body
     found = Rows((), [], 0)
     for number, statement in enumerate(body.statements, 1):
         frame.line = number
-        if pace.step():
-            await pace.rest()
+        yield_point()
         last = number == len(body.statements)
         found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
     if body.result == oids.VOID:
@@ -89,7 +88,7 @@ def as_expression(body: Compiled, environment: BindEnvironment) -> Value | None:
         function = compile_expression(cast(Scope(Shared(environment)), bound, body.result, -1), {})
     except QueryError:  # the call of the function tells what is wrong
         return None
-    return Value(function, True, body.result, {}, environment.needs.listed())
+    return Value(function, body.result, {}, environment.needs.listed())
 
 
 class Arguments(Sequence[Any]):

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import Pile, frozen
-from shardforge.scheduler.yielding import each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
@@ -54,12 +54,10 @@ DONE: Final = Returned(None, 0)
 
 async def run_body(frame: Frame, body: syntax.Body) -> Signal:
     """Statements in order, up to one that leaves."""
-    pace = frame.host.routines.pace
     for statement in body:
         frame.line = statement.line
         do, frame.word = _STATEMENTS[type(statement)]
-        if pace.step():
-            await pace.rest()
+        yield_point()
         signal = await do(frame, statement)
         if signal is not None:
             return signal
@@ -168,13 +166,11 @@ def _after(signal: Signal, label: str) -> Signal:
 
 
 async def _loop(frame: Frame, statement: syntax.Loop) -> Signal:
-    pace = frame.host.routines.pace
     while statement.condition is None or await truth_of(frame, statement.condition):
         signal = await run_body(frame, statement.body)
         if not _goes_on(signal, statement.label):
             return _after(signal, statement.label)
-        if pace.step():
-            await pace.rest()
+        yield_point()
     return None
 
 
@@ -193,7 +189,6 @@ async def _for_range(frame: Frame, statement: syntax.ForRange) -> Signal:
     if step <= 0:
         raise QueryError("BY value of FOR loop must be greater than zero", "22023")
     numbers = range(lower, upper - 1, -step) if statement.reverse else range(lower, upper + 1, step)
-    pace = frame.host.routines.pace
     found = False
     for number in numbers:
         found = True
@@ -202,8 +197,7 @@ async def _for_range(frame: Frame, statement: syntax.ForRange) -> Signal:
         if not _goes_on(signal, statement.label):
             _set_found(frame, true=True)
             return _after(signal, statement.label)
-        if pace.step():
-            await pace.rest()
+        yield_point()
     _set_found(frame, true=found)
     return None
 
@@ -252,15 +246,13 @@ async def _each_fetched(frame: Frame, statement: syntax.ForRows, cursor: Any) ->
 async def _each(
     frame: Frame, statement: syntax.ForRows | syntax.Foreach, columns: Sequence[OutputColumn], rows: Sequence[Any]
 ) -> Signal:
-    pace = frame.host.routines.pace
     for row in rows:
         put_row(frame, statement.into, columns, row)
         signal = await run_body(frame, statement.body)
         if not _goes_on(signal, statement.label):
             _set_found(frame, true=True)
             return _after(signal, statement.label)
-        if pace.step():
-            await pace.rest()
+        yield_point()
     if not rows and isinstance(statement, syntax.ForRows):
         put_row(frame, statement.into, columns, None)
     _set_found(frame, true=bool(rows))

@@ -11,7 +11,6 @@ Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 
 from __future__ import annotations
 
-import asyncio
 import struct
 from collections import Counter
 from collections.abc import Iterable
@@ -20,7 +19,7 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
-from shardforge.scheduler.yielding import ROWS, each, run_preemptible
+from shardforge.scheduler.yielding import ROWS, each, run_preemptible, yield_now
 from shardforge.sql.session.process import AdvisoryHold
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.locks import LockStrength, LockTable
@@ -181,7 +180,7 @@ class SessionLocks:
         try:
             while len(self.transactional) > mark + ROWS:
                 self._give_back(len(self.transactional) - ROWS)
-                await asyncio.sleep(0)
+                await yield_now()
         finally:
             self._give_back(mark)
 

@@ -352,7 +352,7 @@ class Session(SessionState):
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
         """Run one statement to its end and commit it when outside a block: for embedded use and the server's own."""
         self.begin_statement(text)
-        result = await undone_by(self._execute(text, params), self.fail)
+        result = await undone_by(preemptible(self._execute(text, params)), self.fail)
         self.state = "idle"
         return result
 

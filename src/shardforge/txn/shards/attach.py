@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError
 from shardforge.ports import Blocking
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
-from shardforge.scheduler.yielding import each, preemptible
+from shardforge.scheduler.yielding import each, preemptible, yield_now
 from shardforge.shard.command import Begin, Collect, Intent, Outcome, Seal, decode_intent, file_name
 from shardforge.shard.pending import Pending, PendingCommit
 from shardforge.shard.replica import Replica
@@ -133,7 +133,7 @@ async def _recover_commits(participant: Participant, blocking: Blocking) -> None
         commit.timestamp = max(commit.timestamp, intent.timestamp)
         seen += 1
         if seen % INTENTS_A_TURN == 0:
-            await asyncio.sleep(0)
+            await yield_now()
     for txn, keys in in_files.items():
         by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
     for commit in by_txn.values():
@@ -148,6 +148,6 @@ async def _add(pending: Pending, commit: PendingCommit) -> None:
     pending.open(commit)
     for start in range(0, len(commit.keys), INTENTS_A_TURN):
         if start:
-            await asyncio.sleep(0)
+            await yield_now()
         added = pending.extend(commit, commit.keys[start : start + INTENTS_A_TURN])
         assert added or pending.commits.get(commit.txn) is not commit, "a key has one intent"

@@ -8,14 +8,12 @@ from collections.abc import Awaitable, Callable
 import asyncpg
 import pytest
 
-from shardforge.adapters import pacing
 from shardforge.node import Node
-from shardforge.scheduler import yielding
-from shardforge.sql.functions.waiting import SLEEP_SECONDS_MAX
+from shardforge.sql.functions.system.sleep import SLEEP_SECONDS_MAX
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
-from tests.inprocess import failure, running_node, session_of
 from tests.inprocess import run as run_sql
+from tests.inprocess import running_node, session_of
 from tests.peers import until
 
 
@@ -85,24 +83,6 @@ async def test_each_sleep_of_a_statement_is_slept_once(
 
 
 @pytest.mark.parametrize(
-    "sql",
-    [
-        "SELECT count(pg_sleep(1)) FROM t",
-        "SELECT count(*) FROM t GROUP BY a + nextval('s')",
-        "SELECT 1 FROM t LIMIT nextval('s')",
-        "SELECT 1 FROM t JOIN t AS u ON t.a = u.a + nextval('s')",
-    ],
-)
-@given_by(on_session)
-async def test_where_nobody_can_wait_it_is_refused(session: Session, clock: Timeless, *, sql: str) -> None:
-    await run_sql(session, "CREATE SEQUENCE s")
-    error = await failure(session, sql)
-    assert error.sqlstate == "0A000"
-    assert error.hint
-    assert not clock.slept
-
-
-@pytest.mark.parametrize(
     ("sql", "rows"),
     [
         ("SELECT * FROM nextval('s')", [(1,)]),
@@ -150,38 +130,32 @@ async def test_others_go_on_and_it_is_interrupted() -> None:
         await other.close()
 
 
-@pytest.fixture
-def turns_of_a_server():
-    yielding.use(pacing.ClockPacer())
-    yield
-    yielding.use(yielding.Pacer())
-
-
 @pytest.mark.parametrize(
     ("sql", "value"),
     [
         ("SELECT max(nextval('s')) FROM generate_series(1, 1000)", 1000),
         ("SELECT count(*) FROM (SELECT nextval('s') FROM generate_series(1, 100) GROUP BY 1) x", 100),
         ("SELECT count(*) FROM t LEFT JOIN t AS u ON t.a + u.a > -nextval('s')", 9),
+        ("SELECT count(*) FROM t JOIN t AS u ON t.a = u.a + 0 * nextval('s')", 3),
         ("SELECT max(setval('s', a)) FROM t", 3),
         ("SELECT count(pg_sleep(0.001)) FROM t", 3),
         ("SELECT a FROM t ORDER BY a LIMIT nextval('s')", 1),
     ],
 )
-async def test_a_server_waits_anywhere_in_a_statement(turns_of_a_server, sql: str, value: int) -> None:
+async def test_an_expression_waits_anywhere_in_a_statement(sql: str, value: int) -> None:
     async with running_node() as node:
         session = session_of(node)
         await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
         await run_sql(session, "CREATE SEQUENCE s")
-        assert await yielding.preemptible(run_sql(session, sql)) == [(value,)]
+        assert await run_sql(session, sql) == [(value,)]
 
 
-async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(turns_of_a_server) -> None:
+async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request() -> None:
     async with running_node() as node:
         holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
         await run_sql(holder, "SELECT pg_advisory_lock(2)")
         locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
-        task = asyncio.create_task(yielding.preemptible(run_sql(session, locking)))
+        task = asyncio.create_task(run_sql(session, locking))
         await until(lambda: len(waits) == 1 or task.done())
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from time import perf_counter
 
 import pytest
 
-from shardforge.adapters import pacing
-from shardforge.scheduler import yielding
+from shardforge.scheduler import slices, yielding
 from shardforge.sql.virtual.base import all_tables
 from tests.breaths import Counting
 from tests.inprocess import run, run_script, running_node, session_of
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in th
 @pytest.fixture(autouse=True)
 def no_pacer_is_left():
     yield
-    yielding.use(yielding.Pacer())
+    yielding.use(None)
 
 
 @pytest.mark.parametrize("table", ["pg_proc", "pg_timezone_names", "pg_depend", "information_schema.routines"])
@@ -32,14 +32,14 @@ async def test_each_row_is_followed_by_a_breath(table):
 
 
 async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(monkeypatch):
-    monkeypatch.setattr(pacing, "TURN_SECONDS", -1.0)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1.0)
     views = [name for _, name in all_tables() if name.startswith(("pg_lock", "pg_stat_"))]
     async with running_node() as node:
         holder, reader = session_of(node), session_of(node)
         await run_script(holder, "; ".join(f"CREATE TABLE t{n} (id int PRIMARY KEY)" for n in range(6)))
         await run_script(holder, "BEGIN; INSERT INTO t0 VALUES (0); LOCK t1, t2 IN SHARE MODE")
         await run(holder, "SELECT pg_advisory_lock(0)")
-        yielding.use(pacing.ClockPacer())
+        yielding.use(slices.Scheduler(perf_counter))
 
         async def read():
             found = {view: await run(reader, f"SELECT FROM {view}") for view in views}
@@ -49,10 +49,10 @@ async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(mo
         while not reading.done():
             other = session_of(node)
             await run_script(other, "BEGIN; SELECT FROM t1, t3; INSERT INTO t4 VALUES (1); SELECT pg_advisory_lock(1)")
-            for _ in range(pacing.LOOP_TURNS):
+            for _ in range(slices.LOOP_TURNS):
                 await asyncio.sleep(0)
             await other.close()
-            for _ in range(pacing.LOOP_TURNS):
+            for _ in range(slices.LOOP_TURNS):
                 await asyncio.sleep(0)
         assert reading.result() >= 5
 

@@ -7,7 +7,6 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c, catalog/index.c.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from typing import Any, Final
@@ -15,6 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog import codec
@@ -31,7 +31,6 @@ from shardforge.sql.execute.constraints.key_types import KeyTypes
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.functions.waiting import waited
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.types.registry import output_function
 from shardforge.txn.coordinator import Transaction
@@ -104,7 +103,7 @@ async def scan_rows(
                 decode = decode or row_codec(table).decode  # most tables that migrations change have no rows
                 part = chunk[start : start + ROWS_A_TURN]
                 yield [(key, decode(value)) for key, value in part]
-                await asyncio.sleep(0)  # a scan in memory never waits: let others run
+                await yield_now()  # a scan in memory never waits: let others run
 
 
 async def count_rows(ddl: Ddl, table: Table) -> int:
@@ -112,7 +111,7 @@ async def count_rows(ddl: Ddl, table: Table) -> int:
     total = 0
     async for chunk in _scan(ddl, table):
         total += len(chunk)
-        await asyncio.sleep(0)
+        await yield_now()
     return total
 
 
@@ -136,11 +135,6 @@ def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
     compiled = compile_expression(expression, layout)
     context = ddl.ctx.execution
     return lambda row: compiled(row, context)
-
-
-async def evaluate(ddl: Ddl, function: Evaluate, row: Row) -> Any:
-    """The function's value, waiting for sequence values where it needs them."""
-    return await waited(lambda: function(row), ddl.ctx.execution.eval)
 
 
 # ---- indexes -------------------------------------------------------------------------------------

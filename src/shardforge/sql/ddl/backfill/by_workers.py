@@ -12,6 +12,7 @@ from itertools import pairwise
 from typing import Any, Final, TypeVar
 
 from shardforge.ids import INFINITY, Timestamp
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.convertible import CONVERTIBLE
 from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, Sorted, Twice
 from shardforge.sql.bulk.workers import Work, Workers
@@ -139,7 +140,7 @@ async def estimated_rows(ddl: Ddl, table: Table, *, enough: int = INFINITY) -> i
             found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
             if found >= enough:
                 return found
-            await asyncio.sleep(0)  # a look takes some milliseconds
+            await yield_now()  # a look takes some milliseconds
     return None if _shards(ddl, spans) is None else found
 
 

@@ -19,7 +19,6 @@ from shardforge.sql.ddl.backfill.by_rows import (
     Row,
     contains_nulls,
     duplicate,
-    evaluate,
     row_writer,
     scan_rows,
 )
@@ -27,7 +26,6 @@ from shardforge.sql.ddl.backfill.by_workers import copy_by_files
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, row_codec
-from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.txn.coordinator import Transaction
 
 
@@ -70,7 +68,7 @@ class Conversion:
 
     async def row(self, source: Row) -> Row:
         """The new row. Raises: 23502, and what its expressions raise."""
-        row = await self._call(self._functions, source)
+        row = tuple([function(source) for function in self._functions])
         at = self.numbered
         if at >= 0:
             number = await self._ddl.store.sequences.rowid(self.new.storage_id)
@@ -83,14 +81,7 @@ class Conversion:
     async def key(self, source: Row) -> bytes:
         """Where the new row is."""
         assert self.numbered < 0, "a fresh number cannot be found again"
-        return self.rows.row_key(await self._call(self._key_functions, source))
-
-    async def _call(self, functions: Sequence[Evaluate], source: Row) -> Row:
-        """Their values; waits only where a sequence's values have run out."""
-        try:
-            return tuple([function(source) for function in functions])
-        except MustWaitError:
-            return tuple([await evaluate(self._ddl, function, source) for function in functions])
+        return self.rows.row_key(tuple([function(source) for function in self._key_functions]))
 
     def _as_owner(self) -> AbstractContextManager[None]:
         """Index expressions run as the table's owner. USING and defaults are the statement's, and run as its user."""

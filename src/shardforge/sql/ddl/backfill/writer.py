@@ -10,11 +10,11 @@ A transaction that keeps its snapshot would not see such batches. For a table th
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.messages import MadeFile, Sorted, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
@@ -155,7 +155,7 @@ class BulkWriter:
                 owns = space.owner()
                 async for chunk in transaction.scan_spans(space.whole()):
                     total += len(chunk) if owns is None else sum(owns(key) for key, _ in chunk)
-                    await asyncio.sleep(0)
+                    await yield_now()
         finally:
             await transaction.rollback()
         return total

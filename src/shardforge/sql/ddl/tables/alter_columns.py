@@ -19,7 +19,6 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
     contains_nulls,
-    evaluate,
     evaluator,
     has_rows,
     verify_check,
@@ -99,7 +98,7 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
     await ddl.lock_exclusively(old)
     missing = None
     if value is not None and (not column.domain or await has_rows(ddl, old)):
-        missing = await evaluate(ddl, value.function, ())
+        missing = value.function(())
     if missing is None:
         if column.not_null and await has_rows(ddl, old):
             raise contains_nulls(ddl, new, column.name)

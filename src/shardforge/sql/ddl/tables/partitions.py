@@ -32,7 +32,6 @@ from shardforge.sql.catalog.partitioning import (
 )
 from shardforge.sql.ddl.backfill.by_rows import (
     build_index,
-    evaluate,
     evaluator,
     keep_referenced,
     scan_rows,
@@ -212,7 +211,7 @@ async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) ->
     if column is None:
         column = Column(0, part.expression or "", part.type_oid)
     bound = bind_default(datum, replace(column, typmod=-1), environment(ddl))
-    return await evaluate(ddl, evaluator(ddl, parent, bound), ())
+    return evaluator(ddl, parent, bound)(())
 
 
 def _shown(value: Any, type_oid: int) -> str:

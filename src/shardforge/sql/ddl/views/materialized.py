@@ -134,7 +134,7 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     for portion in portions(gone):
         await target.taken([change.key for change in portion], run)
         await target.delete(portion, run)
-        await run.changed(len(portion))
+        await run.changed()
     missing_rows: list[tuple[object, ...]] = Pile()
     for identity in each(identities):
         if wanted[identity]:
@@ -143,5 +143,5 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]
     for part in portions(missing_rows):
         made = [(*row[:-1], await numbers.rowid(table.storage_id)) for row in part]
         await target.insert(made, run, numbered=True)
-        await run.changed(len(part))
+        await run.changed()
     await run.finish()

@@ -196,7 +196,7 @@ class Exclusion:
             for start in range(0, len(chunk), READ_AT_ONCE):
                 keys = [key for _, key in chunk[start : start + READ_AT_ONCE]]
                 found = await run.transaction.get_many(keys)
-                await run.yield_point(len(found))
+                yield_point()
                 for own, stored in zip(keys, found, strict=True):
                     assert stored is not None, "an entry has a row"
                     values = entries.values(self._writer.decode(stored), run)
@@ -254,7 +254,7 @@ class Exclusion:
         step = 1 if comparison.in_order else READ_AT_ONCE
         for start in range(0, len(keys), step):
             found = await run.transaction.get_many(keys[start : start + step])
-            await run.yield_point(len(found))
+            yield_point()
             for stored in found:
                 assert stored is not None, "an entry has a row"
                 other = self._entries.values(self._writer.decode(stored), run)

@@ -30,7 +30,6 @@ from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, 
 from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.rows import evaluated_once
 from shardforge.sql.plan.nodes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -196,6 +195,6 @@ class Incoming:
                 if new_key is not None:
                     values[place] = new_key[number]
                 else:
-                    values[place] = None if default is None else await evaluated_once(default, (), run)
+                    values[place] = None if default is None else default((), run)
             changes.append(Changed(row_key, row, tuple(values)))
         return changes

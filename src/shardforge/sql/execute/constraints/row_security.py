@@ -15,7 +15,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators import GivenRows, Operator
-from shardforge.sql.execute.rows import evaluated, may_wait, row_function
+from shardforge.sql.execute.rows import row_function
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ class RowValues:
         self._plan: Operator | None = None
         if values.plan is None:
             self._values = row_function(values.expressions, layout)
-            self._may_wait = may_wait(values.expressions)
         else:
             self._given = GivenRows(values.given)
             self._pick = picker([layout[column] for column in values.given])
@@ -43,8 +42,6 @@ class RowValues:
         if self._plan is not None:
             run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(rows))
             return await self._plan.all_rows(run)
-        if self._may_wait:
-            return await evaluated(self._values, rows, run)
         return [self._values(row, run) for row in each(rows)]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.chunks import Pile
@@ -25,7 +25,7 @@ from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow
 from shardforge.sql.execute.fastpath.point import Parameters
 from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
 from shardforge.sql.execute.row_files import KeptRows
-from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
+from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -63,14 +63,14 @@ class RowMaker:
             self._condition = compile_expression(statement.condition, writer.layout)
         self._storage_id = table.storage_id or table.id
 
-    async def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
+    def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
         """The offsets of the rows for which COPY's condition holds."""
         if self._condition is None:
             return range(len(rows))
         passing = []
         for offset, row in enumerate(rows):
             run.failed = offset
-            if await evaluated_once(self._condition, row, run) is True:
+            if self._condition(row, run) is True:
                 passing.append(offset)
         run.failed = None
         return passing
@@ -84,12 +84,7 @@ class RowMaker:
             return [tuple(pick((*row, None))) for row in sources]
         made: list[Row] = []
         for row in sources:
-            extra: list[Any] = []
-            for default in self._defaults:
-                if self._default_may_wait:
-                    extra.append(await evaluated_once(default, (), run))
-                else:
-                    extra.append(default((), run))
+            extra = [default((), run) for default in self._defaults]
             number = await self._row_number(run) if self.numbered else None
             made.append(tuple(pick((*row, *extra, None, number))))
         return made
@@ -184,7 +179,7 @@ class Insert(TableChanging):
                     count += done
                     if result:
                         yield result
-                    await run.changed(len(portion))
+                    await run.changed()
         run.memo[self] = count
 
     async def _sources(self, run: Run) -> Batches:
@@ -205,7 +200,7 @@ class Insert(TableChanging):
     async def check(self, sources: Sequence[Row], run: Run) -> None:
         """Raise what is wrong with a row by itself, for COPY; `run.failed` is then its offset."""
         rows = await self._maker.rows(sources, run)
-        for offset in await self._maker.passing(rows, run):
+        for offset in self._maker.passing(rows, run):
             try:
                 await self._inserter.proposed([rows[offset]], run)
             except DatabaseError:
@@ -224,7 +219,7 @@ class Insert(TableChanging):
         if self.fires and len(sources) > 1:
             return await self._insert_apart(sources, run)
         rows = await self._maker.rows(sources, run)
-        kept = await self._maker.passing(rows, run)
+        kept = self._maker.passing(rows, run)
         if len(kept) < len(rows):
             rows, sources = [rows[offset] for offset in kept], [sources[offset] for offset in kept]
         try:

@@ -18,7 +18,6 @@ from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.operators import Change
-from shardforge.sql.execute.rows import evaluated_once
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
@@ -63,7 +62,7 @@ class ThroughTriggers(Change):
             done, rows = await self.pass_on(portion, run)
             count += done
             result += rows
-            await run.changed(len(portion))
+            await run.changed()
         await self.end(run)
         return count, result
 
@@ -111,7 +110,7 @@ class InsertThroughTriggers(ThroughTriggers):
         for place, value in zip(self._places, source, strict=True):
             values[place] = value
         for place, default in self._defaults:
-            values[place] = await evaluated_once(default, (), run)
+            values[place] = default((), run)
         return None, tuple(values)
 
 
@@ -131,7 +130,7 @@ class UpdateThroughTriggers(ThroughTriggers):
         old = tuple([source[place] for place in self._old])
         values = list(old)
         for place, value in self._assignments:
-            values[place] = await evaluated_once(value, source, run)
+            values[place] = value(source, run)
         return old, tuple(values)
 
 

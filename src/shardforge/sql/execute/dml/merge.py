@@ -73,7 +73,7 @@ class Merge(TableChanging):
         keys: list[bytes] = Pile()
         for batch in await rows_of(run, self._merged.name):
             keys += [row[self._key] for row in batch if row[self._which] in self._changing]
-            await run.changed(len(batch))
+            await run.changed()
         if len(key_set(keys)) < len(keys):
             raise QueryError(
                 "MERGE command cannot affect row a second time",

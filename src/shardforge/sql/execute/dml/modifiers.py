@@ -160,12 +160,12 @@ class Updater(Modifier):
         if self.in_turn or (isinstance(target, PartitionedTarget) and target.moves_in_turn(changes, run)):
             for portion in portions(changes):
                 stored += [await self.one(change, run) for change in portion]
-                await run.changed(len(portion))
+                await run.changed()
             return stored
         done: list[Changed] = Pile()
         for portion in portions(changes):
             if done:
-                await run.changed(len(portion))
+                await run.changed()
             try:
                 rows = await self._replacements(portion, run)
             except DatabaseError as error:
@@ -262,7 +262,7 @@ class Deleter(Modifier):
                     check_untouched(change.key, run, "deleted")
                     await self._write([change], run)
                     gone.append(change)
-            await run.changed(len(portion))
+            await run.changed()
         return gone
 
     async def _write(self, changes: Sequence[Changed], run: Run) -> None:

@@ -255,7 +255,7 @@ class PartitionedTarget(Target):
                 await partition.target.update(staying, partition.columns(assigned), run)
         for portion in portions(moved):
             await self.insert(portion, run)
-            await run.changed(len(portion))
+            await run.changed()
 
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """See `Target`."""

@@ -16,7 +16,7 @@ from shardforge.sql.execute.dml.partitions import PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.operators import GivenRows, Operator, chunks
-from shardforge.sql.execute.rows import evaluated, may_wait, project_function, row_function
+from shardforge.sql.execute.rows import project_function, row_function
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
@@ -41,7 +41,6 @@ class Returning:
             if node.statement.row.get(TABLE_OID) in used:
                 self._partitioned = target
         self._plan: Operator | None = None
-        self._may_wait = may_wait(tuple(expressions))
         if node.returning is not None:
             self._given = GivenRows(node.given)
             self._pick = picker([layout[column] for column in node.given])
@@ -58,8 +57,6 @@ class Returning:
         if self._plan is not None:
             run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(combined))
             return await self._plan.all_rows(run)
-        if self._may_wait:
-            return await evaluated(self._row, combined, run)
         if len(combined) <= BATCH_ROWS:
             return self._project(combined, run)
         return Pile(row for some in chunks(combined) for row in each(self._project(some, run)))

@@ -183,7 +183,7 @@ class Target:
             else:
                 for portion in portions(changes):
                     self._overwrite(portion, run)
-                    await run.changed(len(portion))
+                    await run.changed()
         else:
             await self._move(changes, touched, run)
         if self.is_followed:
@@ -224,12 +224,12 @@ class Target:
                     stay = set(before).intersection(after) if new_key == key else ()
                     removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
                     added += [(entry, new_key, new) for entry in after if entry not in stay]
-            await run.changed(len(portion))
+            await run.changed()
         await self._replace(removed, added, new_keys, renamed, run)
         for rows in portions(in_place):
             for key, new in rows:
                 run.put(key, self.writer.encode(new))
-            await run.changed(len(rows))
+            await run.changed()
 
     async def _own_entries(self, entries: Sequence[Entry], row_key: bytes, run: Run) -> Sequence[Entry]:
         """The entries of a row in a unique index that is being built, without those that another row holds."""
@@ -262,15 +262,15 @@ class Target:
         for gone_keys in portions(removed):
             for key, locked in gone_keys:
                 run.delete(key, blind=not locked)
-            await run.changed(len(gone_keys))
+            await run.changed()
         for rows in portions(new_keys):
             for key, row in rows:
                 run.put(key, self.writer.encode(row))
-            await run.changed(len(rows))
+            await run.changed()
         for entries in portions(added):
             for entry, row_key, _ in entries:
                 run.put(entry.key, row_key, blind=not entry.unique)
-            await run.changed(len(entries))
+            await run.changed()
 
     # ---- deleting --------------------------------------------------------------------------------
 
@@ -302,20 +302,20 @@ class Target:
                             await self._own_entries(entries, change.key, run) if index.shares_keys else entries
                         ):
                             (unique if entry.unique else plain).append(entry.key)
-                await run.changed(len(portion))
+                await run.changed()
             await self.taken(unique, run)
         for portion in portions(changes):
             for change in portion:
                 run.delete(change.key)
-            await run.changed(len(portion))
+            await run.changed()
         for keys in portions(unique):
             for key in keys:
                 run.delete(key)
-            await run.changed(len(keys))
+            await run.changed()
         for keys in portions(plain):
             for key in keys:
                 run.delete(key, blind=True)
-            await run.changed(len(keys))
+            await run.changed()
 
     # ---- triggers and foreign keys -----------------------------------------------------------------
 

@@ -27,7 +27,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey
 from shardforge.sql.execute.locking import Restart
-from shardforge.sql.execute.rows import acts, evaluated_once, may_wait
+from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
@@ -82,7 +82,7 @@ class LockedSource:
                 if (key := row[self._key]) not in found:
                     found[key] = row
                     keys.append(key)
-            await run.changed(len(rows))
+            await run.changed()
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
         for lock in each(held):
             if lock.changed:
@@ -95,7 +95,7 @@ class LockedSource:
         hidden = run.transaction.writes.hidden or ()
         for portion in portions(held):
             there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None or lock.key in hidden]
-            await run.changed(len(portion))
+            await run.changed()
         return there
 
     async def each(self, run: Run, change: ChangePortion) -> int:
@@ -140,7 +140,7 @@ class LockedSource:
                 few.update(there)
                 if len(keys) > BATCH_ROWS:
                     few.clear()
-                await run.changed(len(rows))
+                await run.changed()
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Those of the rows that are there, locked. Raises: Restart."""
@@ -174,7 +174,7 @@ class LockedSource:
             passed = {
                 key: value
                 for key, value in seen
-                if value is not None and await scan.passing([scan.reader.row(key, value)], run)
+                if value is not None and scan.passing([scan.reader.row(key, value)], run)
             }
             keys = list(passed)
         alone = transaction.lock_now(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
@@ -189,7 +189,7 @@ class LockedSource:
                 if stored is None:
                     continue
                 row = scan.reader.row(lock.key, stored)
-                if scan.filter is None or passed[lock.key] == stored or await scan.passing([row], run):
+                if scan.filter is None or passed[lock.key] == stored or scan.passing([row], run):
                     found.append((lock.key, row))
         return found
 
@@ -255,34 +255,31 @@ class Update(TableChanging):
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that stay where they are: what was written need not be kept to the end."""
         await self._together(found, run)
-        await run.changed(len(found))
+        await run.changed()
 
     async def _together(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
         changes: list[Changed] = Pile()
         for portion in portions(found):
             if changes:
-                await run.changed(len(portion))
-            changes += [await self._assign(key, source, run) for key, source in portion]
+                await run.changed()
+            changes += [self._assign(key, source, run) for key, source in portion]
         return await self.updater.many(changes, run)
 
     async def _in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
         """Triggers that fire before a row, and functions that act, see what has become of the rows before."""
         stored: list[Row | None] = Pile()
         for portion in portions(found):
-            stored += [await self.updater.one(await self._assign(key, source, run), run) for key, source in portion]
-            await run.changed(len(portion))
+            stored += [await self.updater.one(self._assign(key, source, run), run) for key, source in portion]
+            await run.changed()
         return stored
 
-    async def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
+    def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
         """The row as it was, and with the assigned values in it."""
         yield_point()
         old = tuple([source[place] for place in self._old])
         values: list[Any] = list(old)
         for offset, function in self._assignments:
-            if self._may_wait:
-                values[offset] = await evaluated_once(function, source, run)
-            else:
-                values[offset] = function(source, run)
+            values[offset] = function(source, run)
         return Changed(key, old, tuple(values))
 
 
@@ -321,7 +318,7 @@ class Delete(TableChanging):
         changes: list[Changed] = Pile()
         for portion in portions(found):
             changes += self._gone(portion)
-            await run.changed(len(portion))
+            await run.changed()
         gone = await self._deleter.many(changes, run)
         if self._returning is None or not gone:
             return len(gone), []
@@ -332,7 +329,7 @@ class Delete(TableChanging):
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that nothing else depends on."""
         await self.target.delete(self._gone(found), run)
-        await run.changed(len(found))
+        await run.changed()
 
     def _gone(self, found: Sequence[tuple[bytes, Row]]) -> list[Changed]:
         places = self._places

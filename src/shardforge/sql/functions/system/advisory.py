@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.waiting import MustWaitError
 
 _MASK: Final = 0xFFFF_FFFF
 
@@ -26,29 +26,18 @@ def _number(parts: tuple[int, ...]) -> tuple[int, int, int]:
 def _take(context: EvalContext, number: tuple[int, int, int], *, shared: bool, transactional: bool) -> bool:
     """Try to take a lock, once this node is known to be the one that grants them."""
     instance = context.session.instance
-    if not instance.claims.grants:
-        raise MustWaitError(instance.claims.settle)
     coordinator = instance.store.coordinator
-    if not coordinator.serves():
-        raise MustWaitError(coordinator.wait_serving)
+    while not (instance.claims.grants and coordinator.serves()):
+        wait_here(coordinator.wait_serving() if instance.claims.grants else instance.claims.settle())
     return bool(context.session.advisory.try_acquire(number, shared=shared, transactional=transactional))
 
 
 def _lock(*, shared: bool, transactional: bool) -> Callable[..., str]:
     def lock(context: EvalContext, *parts: int) -> str:
         number = _number(parts)
-
-        async def wait() -> None:
-            locks = context.session.advisory
-            await locks.acquire(number, shared=shared, transactional=transactional)
-            context.steps.done("")
-
-        def take() -> str:
-            if not _take(context, number, shared=shared, transactional=transactional):
-                raise MustWaitError(wait)
-            return ""
-
-        return context.steps.once(take)
+        if not _take(context, number, shared=shared, transactional=transactional):
+            wait_here(context.session.advisory.acquire(number, shared=shared, transactional=transactional))
+        return ""
 
     return lock
 
@@ -56,7 +45,7 @@ def _lock(*, shared: bool, transactional: bool) -> Callable[..., str]:
 def _try_lock(*, shared: bool, transactional: bool) -> Callable[..., bool]:
     def try_lock(context: EvalContext, *parts: int) -> bool:
         number = _number(parts)
-        return context.steps.once(lambda: _take(context, number, shared=shared, transactional=transactional))
+        return _take(context, number, shared=shared, transactional=transactional)
 
     return try_lock
 
@@ -64,7 +53,7 @@ def _try_lock(*, shared: bool, transactional: bool) -> Callable[..., bool]:
 def _unlock(*, shared: bool) -> Callable[..., bool]:
     def unlock(context: EvalContext, *parts: int) -> bool:
         locks, number = context.session.advisory, _number(parts)
-        return context.steps.once(lambda: bool(locks.release(number, shared=shared)))
+        return bool(locks.release(number, shared=shared))
 
     return unlock
 
@@ -90,5 +79,5 @@ for _shared, _mode in ((False, ""), (True, "_shared")):
 @implements("pg_advisory_unlock_all", context=True, needs_leader=True)
 def pg_advisory_unlock_all(context: EvalContext) -> str:
     """Give back all locks of the session."""
-    context.steps.once(context.session.advisory.release_all)
+    context.session.advisory.release_all()
     return ""

@@ -19,7 +19,6 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.types.registry import find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
@@ -221,38 +220,29 @@ _register("pg_describe_object", "describe_object")
 
 @implements("nextval_oid", context=True)
 def nextval(context: EvalContext, oid: int) -> int:
-    """The next value; one for each call in a row, however often the row has to wait for others."""
-    value: int = context.steps.once(lambda: context.catalog.nextval(oid))
+    """The next value of a sequence."""
+    value: int = context.catalog.nextval(oid)
     return value
 
 
 @implements("setval_oid", "setval3_oid", context=True, needs_leader=True)
 def setval(context: EvalContext, oid: int, value: int, called: bool = True) -> int:
     """Set the position of a sequence."""
-
-    def store() -> int:
-        change = context.catalog.setval(oid, value, called)
-
-        async def wait() -> None:
-            await change()
-            context.steps.done(value)
-
-        raise MustWaitError(wait)
-
-    return context.steps.once(store)
+    context.catalog.setval(oid, value, called)
+    return value
 
 
 @implements("currval_oid", context=True, needs_leader=True)
 def currval(context: EvalContext, oid: int) -> int:
-    """The last value of a sequence here, as of this place in the row."""
-    value: int = context.steps.once(lambda: context.catalog.currval(oid))
+    """The last value of a sequence here."""
+    value: int = context.catalog.currval(oid)
     return value
 
 
 @implements("lastval", context=True, needs_leader=True)
 def lastval(context: EvalContext) -> int:
-    """The last value of any sequence here, as of this place in the row."""
-    value: int = context.steps.once(context.catalog.lastval)
+    """The last value of any sequence here."""
+    value: int = context.catalog.lastval()
     return value
 
 

@@ -6,13 +6,13 @@ Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.waiting import MustWaitError
 
 _METHODS: Final = {
     "be_lo_create": "create",
@@ -35,16 +35,8 @@ _INT4_MAX: Final = 2**31 - 1
 
 
 def _carry_out(context: EvalContext, method: str, *args: Any) -> Any:
-    """What the method returns, for a row that is evaluated again when it has ended."""
-    work: Callable[..., Awaitable[Any]] = getattr(context.session.large_objects, method)
-
-    async def wait() -> None:
-        context.steps.done(await work(*args))
-
-    def begin() -> Any:
-        raise MustWaitError(wait)
-
-    return context.steps.once(begin)
+    """The result of a method of the session's large objects."""
+    return wait_here(getattr(context.session.large_objects, method)(*args))
 
 
 def _function(method: str) -> Callable[..., Any]:

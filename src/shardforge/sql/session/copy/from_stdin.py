@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.messages import Encoded
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.execute import ExecContext, Executable
@@ -85,7 +85,7 @@ class CopyIn:
         """Take the next piece of the stream."""
         for start in range(0, len(data), PIECE_BYTES):
             if start:
-                await asyncio.sleep(0)
+                await yield_now()
             piece = data[start : start + PIECE_BYTES] if len(data) > PIECE_BYTES else data
             self._held_bytes += len(piece)
             await self._take(self._stream.feed(piece))

@@ -8,7 +8,7 @@ from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import parts
+from shardforge.scheduler.yielding import parts, preemptible
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
@@ -270,12 +270,12 @@ class _Watched:
     async def feed(self, data: bytes) -> None:
         """Take the next piece of the stream."""
         self._progress.sent_bytes += len(data)
-        await self._copy.feed(data)
+        await preemptible(self._copy.feed(data))
         self._progress.rows = self._copy.rows
 
     async def finish(self) -> str:
         """Store what is left."""
-        return await self._copy.finish()
+        return await preemptible(self._copy.finish())
 
     async def close(self) -> None:
         """The COPY is over, or given up."""

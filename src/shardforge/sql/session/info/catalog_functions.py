@@ -7,7 +7,7 @@ src/backend/utils/adt/{regproc,ruleutils}.c.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -505,7 +505,7 @@ class CatalogFunctions(SearchObjects):
         return self._sequences
 
     def nextval(self, oid: int) -> int:
-        """The next value. Raises: MustWaitError; 2200H."""
+        """The next value. Raises: 2200H."""
         self._require_sequence(oid, "Uw")
         return self._own_sequences.nextval(oid)
 
@@ -522,10 +522,10 @@ class CatalogFunctions(SearchObjects):
         """The value of the session's last nextval. Raises: 55000, 42501."""
         return self.currval(self._own_sequences.last_used())
 
-    def setval(self, oid: int, value: int, called: bool) -> Callable[[], Awaitable[None]]:
-        """The call that sets the position. Raises: 22003."""
+    def setval(self, oid: int, value: int, called: bool) -> None:
+        """Set the position. Raises: 22003."""
         self._require_sequence(oid, "w")
-        return self._own_sequences.setval(oid, value, called)
+        self._own_sequences.setval(oid, value, called)
 
     def _require_sequence(self, oid: int, rights: str) -> None:
         """Raises: 42501 unless the user has one of the rights. Those of identity columns take none."""

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from typing import Any
 
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
@@ -16,7 +17,6 @@ from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, FewRelations
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import transaction_number
-from shardforge.sql.functions.waiting import MustWaitError
 from shardforge.sql.session.info.lock_view import advisory_locks, row_locks
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
@@ -165,7 +165,7 @@ class Introspection:
         return counts.scans, counts.rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
-        """Where these sequences are. Raises: MustWaitError, until all are read."""
+        """Where these sequences are."""
         positions = self._positions
 
         async def read() -> None:
@@ -173,11 +173,11 @@ class Introspection:
                 positions[sequence.id] = await self.session.instance.catalog.sequences.position(sequence)
 
         if not all(sequence.id in positions for sequence in sequences):
-            raise MustWaitError(read)
+            wait_here(read())
         return [positions[sequence.id] for sequence in sequences]
 
     def large_objects(self) -> list[LargeObject]:
-        """The large objects of the database. Raises: MustWaitError, until all are read."""
+        """The large objects of the database."""
         session = self.session
 
         async def read() -> None:
@@ -188,7 +188,7 @@ class Introspection:
             self._large_objects = found
 
         if self._large_objects is None and tables_of(self.snapshot) is not None:
-            raise MustWaitError(read)
+            wait_here(read())
         return self._large_objects or []
 
     def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], bool]]:

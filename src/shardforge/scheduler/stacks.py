@@ -1,4 +1,4 @@
-"""Stacks of their own for what may stop amid synchronous work (`pacing`)."""
+"""Stacks of their own for coroutines that may stop amid synchronous work (`slices`)."""
 
 from __future__ import annotations
 
