@@ -52,7 +52,7 @@ bit_xor = implements("bitxor")(_bitwise("XOR", int.__xor__))
 
 @implements("bitshiftleft")
 def shifted_left(value: str, count: int) -> str:
-    """As many bits as before; zeros come in."""
+    """Shift left, keeping the length and filling with zeros."""
     if count < 0:
         return shifted_right(value, -count)
     count = min(count, len(value))

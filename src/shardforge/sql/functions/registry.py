@@ -10,7 +10,7 @@ one as they were written. A set-returning function returns an iterable of values
 output columns. With `context=True` the first argument is the `EvalContext`. With `typed=True` the decorated
 function is a factory, called once when a plan is compiled: `factory(arg_types, result_type) -> callable`; with
 both, the callable takes the context first. Every module of this package is imported on the first look-up, and
-registers then. Aggregates and window functions are in `aggregates` and `window`.
+registers then. Aggregates and window functions are in `aggregates`.
 """
 
 from __future__ import annotations

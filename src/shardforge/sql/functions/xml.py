@@ -41,7 +41,7 @@ def element_text(name: str, attributes: Sequence[str], content: Sequence[str]) -
 
 
 def joined(parts: Sequence[str]) -> str:
-    """One after the other, behind one declaration of what they all agree on."""
+    """Concatenate XML values behind one declaration, which has the properties that all agree on."""
     versions, alone = map(set, zip(*map(declared, parts), strict=True))
     first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
     return sliced.enclosed(first, list(map(_without_declaration, parts)), "", "")
@@ -62,7 +62,7 @@ def _both(left: str, right: str) -> str:
 
 
 def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]:
-    """How values of a type are written inside XML. Raises: 22008 for an infinite moment."""
+    """A function that writes values of a type inside XML. Raises: 22008 for an infinite moment."""
     if is_array(oid):
         write = text_writer(type_by_oid(oid).element, escape=escape)
         return lambda settings, value: sliced.enclosed(
@@ -123,17 +123,17 @@ def xmlcomment(text: str) -> str:
 
 @implements("xmlconcat2")
 def xmlconcat2(left: str | None, right: str | None) -> str | None:
-    """Both, one after the other; NULL counts as nothing."""
+    """Concatenate two XML values, skipping NULL."""
     return left if right is None else right if left is None else _both(left, right)
 
 
 @implements("xml_is_well_formed_content")
 def xml_is_well_formed_content(text: str) -> bool:
-    """Whether it could stand inside an element, or is a document."""
+    """Whether a text could stand inside an element, or is a document."""
     return not problem_of(text, document=False)
 
 
 @implements("xml_is_well_formed_document")
 def xml_is_well_formed_document(text: str) -> bool:
-    """Whether it is a whole document."""
+    """Whether a text is a whole document."""
     return not problem_of(text, document=True)

@@ -4,7 +4,7 @@
     VALUES (1, 'a'), (2, 'b'), ...         ->   VALUES (mark)
 
 Of each literal the parser makes several objects, and all that is done with a statement goes over them. So a list comes
-as one `LiteralRows`, under the name `NAME` in the place of the parser's list. Whoever cannot use it asks for `nodes`,
+as one `LiteralRows`, under the name `NAME` in the place of the parser's list. Code that cannot use it asks for `nodes`,
 which are the parser's own.
 
 A mark is a column's name. It is taken for the list only where the parser finds such a column alone in an IN or in a
@@ -75,12 +75,12 @@ class LiteralRows:
     columns: tuple[list[Value], ...]
     is_in: bool
     text: str
-    """As they stand in the statement, from the first literal to the last."""
+    """The statement's text from the first literal to the last."""
     location: int = 0
-    """Before which byte of the statement."""
+    """The byte offset of the first literal in the statement."""
 
     def nodes(self) -> list[Node]:
-        """What the parser makes of them: the members of an IN, or the lists of VALUES."""
+        """The nodes that the parser would build: the members of an IN, or the lists of VALUES."""
         found: list[Node] = []
         location, done, plain = self.location, 0, self.text.isascii()
         for match in _items.finditer(self.text):
@@ -117,7 +117,7 @@ class Marked(NamedTuple):
 
     text: str
     lists: Mapping[str, LiteralRows]
-    """By their marks."""
+    """The lists of literals, by their marks."""
 
     def restored(self, node: Node, text: str) -> tuple[Node, str] | None:
         """A statement's tree with its lists, and its whole text; None where a mark is not in the place of a list."""
@@ -146,7 +146,7 @@ class _Restoring:
         self._lists = lists
         self._shifts = shifts
         self.count = 0
-        """Of the lists that have found their places."""
+        """The number of lists that have been placed."""
 
     def part(self, value: Any) -> Any:
         """A part of the tree."""
@@ -210,10 +210,10 @@ def marked(text: str) -> Marked | None:
 
 
 def _read(text: str, start: int, *, is_in: bool) -> tuple[int, LiteralRows | None]:
-    """Where the literals end that begin here, and they themselves if they are a long list of plain ones."""
+    """The end of the literals that begin at `start`, and the literals if they are a long list of plain ones."""
     values: list[Value] = []
     ends: list[str] = []
-    """Behind each, the bracket that ends a row."""
+    """The bracket that ends a row, if any, after each value."""
     at = start
     some = _some_of_list if is_in else _some_of_rows
     while True:

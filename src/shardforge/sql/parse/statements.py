@@ -51,7 +51,7 @@ class Statement:
 
 
 class _LongStatement(Statement):
-    """One whose tree is freed little by little."""
+    """A statement whose tree is freed little by little."""
 
     __slots__ = ()
 
@@ -70,7 +70,7 @@ class _RawStatement(msgspec.Struct):
 
 
 class _ReadStatement(NamedTuple):
-    """The same, of a tree that was read in windows."""
+    """A raw statement whose tree was read in windows."""
 
     stmt: Node
     stmt_location: int = 0
@@ -89,7 +89,7 @@ _decode_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 _NODE_NAME = re.compile(rb'\{"([A-Z]\w*)":')
-"""What the object of a node begins with: names of fields begin with small letters."""
+"""Matches the start of a node's JSON object. Names of fields begin with small letters."""
 LONG_TEXT = 10_000
 """Bytes that are parsed in a millisecond or two. Longer texts are parsed on a thread."""
 _DECODED_AT_ONCE = 100_000
@@ -99,11 +99,11 @@ _SKIMMED_AT_ONCE = 2_000_000
 _WITH_LISTS = frozenset({"SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt"})
 """Statements that the binder reads, and nobody else."""
 _LEVELS_DIVIDED = 12
-"""Below the lists of VALUES, IN and OR. Looking for the parts reads all of a tree once more at each level."""
+"""The depth to which a tree is split: below the lists of VALUES, IN and OR. Each level rereads the whole tree."""
 
 
 def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _LEVELS_DIVIDED) -> Any:
-    """A tree from JSON, a large one part by part: others have their turns in between."""
+    """Decode a tree from JSON. A large one is decoded in parts, with a yield between them."""
     view = memoryview(data)
     yield_point()
     if len(view) <= _DECODED_AT_ONCE or not levels or view[0] == ord('"'):  # a long string is one part

@@ -79,7 +79,7 @@ def _after_blanks(text: str, at: int) -> int:
 
 
 class _Reader:
-    """One pass over the braces: elements row-major and the shape."""
+    """Reads an array literal in one pass, collecting its shape and its elements in row-major order."""
 
     def __init__(self, text: str, start: int, delimiter: str) -> None:
         self.text = text
@@ -393,7 +393,7 @@ def _coercion(element: Codec) -> Callable[[int, bool], Coercion]:
 
 
 def array_codec(array_type: SqlType, element: Codec) -> Codec:
-    """How values of `array_type` are handled, from how their elements are."""
+    """Build the codec of `array_type` from the codec of its elements."""
 
     def reader(settings: TypeSettings) -> Input:
         read = element.input(settings)

@@ -94,7 +94,7 @@ def bit_coercion(length: int, explicit: bool) -> Coercion:
 
 
 def varbit_coercion(length: int, explicit: bool) -> Coercion:
-    """At most so many bits."""
+    """The coercion of a bit string to at most `length` bits."""
 
     def coerce(value: str) -> str:
         if len(value) <= length:

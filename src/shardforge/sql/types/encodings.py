@@ -144,7 +144,7 @@ def _shown(data: bytes) -> str:
 
 
 def _character_length(encoding: str, data: bytes) -> int:
-    """How many bytes the first character should have by its first byte."""
+    """The length in bytes of the first character, judged by its first byte."""
     first = data[0]
     if first < 0x80:
         return 1
@@ -190,7 +190,7 @@ def decode(data: bytes, encoding: str = UTF8) -> str:
 
 
 def _decoded(data: bytes, codec: str) -> str:
-    """`data.decode(codec)`, with a breath after each piece. Raises: UnicodeDecodeError, perhaps of a part."""
+    """`data.decode(codec)`, yielding after each piece. Raises: UnicodeDecodeError, perhaps of a part."""
     if len(data) <= PIECE:
         return data.decode(codec)
     reader = codecs.getincrementaldecoder(codec)()
@@ -209,7 +209,7 @@ def encode(text: str, encoding: str = UTF8) -> bytes:
 
 
 def _encoded(text: str, codec: str) -> bytes:
-    """`text.encode(codec)`, with a breath after each piece. Raises: UnicodeEncodeError, perhaps of a part."""
+    """`text.encode(codec)`, yielding after each piece. Raises: UnicodeEncodeError, perhaps of a part."""
     if len(text) <= PIECE:
         return text.encode(codec)
     found: list[bytes] = []

@@ -44,7 +44,7 @@ from shardforge.sql.types.tokens import TokenPattern, group_of
 
 Point: TypeAlias = tuple[float, float]
 Points: TypeAlias = Sequence[Point]
-"""They are `frozen`."""
+"""A sequence of points, built by `frozen`."""
 Line: TypeAlias = tuple[float, float, float]
 Segment: TypeAlias = tuple[Point, Point]
 Box: TypeAlias = tuple[Point, Point]
@@ -114,7 +114,7 @@ _SIMPLE_POINT: Final = re.compile(r"\((-?[0-9]{1,15}(?:\.[0-9]{1,20})?),(-?[0-9]
 
 
 class _Reader:
-    """Reads the text of one value from left to right, as loosely as PostgreSQL does."""
+    """Reads the text of one value from left to right, as leniently as PostgreSQL does."""
 
     def __init__(self, text: str, type_name: str) -> None:
         self.text = text
@@ -131,7 +131,7 @@ class _Reader:
             self.at = sliced.run_end(_BLANKS, self.text, self.at)
 
     def next_is(self, mark: str) -> bool:
-        """Whether it goes on with a mark."""
+        """Whether the text continues with a mark."""
         return self.text.startswith(mark, self.at)
 
     def take(self, mark: str) -> None:
@@ -141,11 +141,11 @@ class _Reader:
         self.at += 1
 
     def is_nested(self) -> bool:
-        """Whether it goes on with two opening parentheses."""
+        """Whether the text continues with two opening parentheses."""
         return self.next_is("(") and self.text.startswith("(", sliced.run_end(_BLANKS, self.text, self.at + 1))
 
     def is_last_opening(self) -> bool:
-        """Whether it goes on with an opening parenthesis, and no other one follows."""
+        """Whether the text continues with its last opening parenthesis."""
         return self.next_is("(") and self.text.find("(", self.at + 1) < 0
 
     def close(self, other: str) -> None:
@@ -171,7 +171,7 @@ class _Reader:
         return float(word) if word[-1] in "nNfFyY" else parse_float8(word)
 
     def pair(self) -> Point:
-        """Two numbers, in parentheses or not."""
+        """Read two numbers, in parentheses or not."""
         self.blanks()
         if simple := _SIMPLE_POINT.match(self.text, self.at):
             self.at = simple.end()
@@ -208,7 +208,7 @@ class _Reader:
         return found
 
     def count(self) -> int:
-        """How many points there are, by their commas."""
+        """The number of points, counted by their commas."""
         commas = self.text.count(",")
         if commas % 2 == 0:
             raise self.failure()
@@ -389,7 +389,7 @@ def _receive_path(data: bytes) -> Path:
 
 
 def _without_equality(type_name: str) -> Callable[[Any], Any]:
-    """The sort key of a type that has none: whoever asks compares arrays, and learns of it only then."""
+    """The sort key of a type that has none: it fails only when arrays of the type are compared."""
 
     def refuse(_value: Any) -> Any:
         raise QueryError(f"could not identify an equality operator for type {type_name}", "42883")

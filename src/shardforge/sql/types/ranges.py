@@ -62,7 +62,7 @@ _FOLLOWING: Final[dict[int, Callable[[int], int]]] = {
     3926: _next_integer(64, "bigint"),
     3912: _next_day,
 }
-"""By range type: the value after one, where there is such a thing."""
+"""The successor function of each discrete range type."""
 
 
 def _itself(value: Any) -> Any:
@@ -70,7 +70,7 @@ def _itself(value: Any) -> Any:
 
 
 class Bounds:
-    """How ranges of one type are made and compared."""
+    """Builds and compares the ranges of one type."""
 
     def __init__(self, range_oid: int) -> None:
         self.subtype = subtype_of(range_oid)
@@ -99,11 +99,11 @@ class Bounds:
         return Range(flags, lower, upper)
 
     def begin(self, value: Range) -> Place:
-        """Where a range that is not empty begins."""
+        """The position of a non-empty range's lower bound."""
         return _FIRST if value.lower is None else (1, self.key(value.lower), 0 if value.flags & LOWER_INC else 1)
 
     def end(self, value: Range) -> Place:
-        """Where a range that is not empty ends."""
+        """The position of a non-empty range's upper bound."""
         return _LAST if value.upper is None else (1, self.key(value.upper), 0 if value.flags & UPPER_INC else -1)
 
     def sort_key(self, value: Range) -> Place:
@@ -146,23 +146,23 @@ class Bounds:
 
 
 def spanning(first: Range, last: Range) -> Range:
-    """From the beginning of one range to the end of another."""
+    """The range from the start of `first` to the end of `last`."""
     return Range(first.flags & _LOWER | last.flags & _UPPER, first.lower, last.upper)
 
 
 def until(value: Range, other: Range) -> Range:
-    """From the beginning of a range to where another begins."""
+    """The range from the start of `value` to the start of `other`."""
     return Range(value.flags & _LOWER | (0 if other.flags & LOWER_INC else UPPER_INC), value.lower, other.lower)
 
 
 def since(value: Range, other: Range) -> Range:
-    """From where another range ends to the end of a range."""
+    """The range from the end of `other` to the end of `value`."""
     return Range(value.flags & _UPPER | (0 if other.flags & UPPER_INC else LOWER_INC), other.upper, value.upper)
 
 
 @cache
 def bounds_of(oid: int) -> Bounds:
-    """What there is to know of a range type, or of the one of a multirange type."""
+    """The `Bounds` of a range type, or of a multirange's range type."""
     return Bounds(range_of(oid) or oid)
 
 
@@ -293,7 +293,7 @@ _LENGTH: Final = struct.Struct("!i")
 
 
 def _pieces(data: bytes, at: int, count: int) -> Sequence[bytes]:
-    """So many pieces, each behind its length, that make up the rest of the data."""
+    """Split the rest of the data into `count` length-prefixed pieces."""
     found: list[bytes] = [] if count <= MANY else LongList()
     for _ in each(range(count)):
         if len(data) < at + 4:
@@ -333,7 +333,7 @@ def _send(value: Range, send: Send) -> bytes:
 
 
 def range_codec(oid: int) -> Codec:
-    """How values of a range type are handled."""
+    """The codec of a range type."""
     bounds, below = bounds_of(oid), codec(subtype_of(oid))
 
     def reader(settings: TypeSettings) -> Input:
@@ -356,7 +356,7 @@ def range_codec(oid: int) -> Codec:
 
 
 def multirange_codec(oid: int) -> Codec:
-    """How values of a multirange type are handled."""
+    """The codec of a multirange type."""
     bounds, below = bounds_of(oid), codec(range_of(oid))
 
     def reader(settings: TypeSettings) -> Input:

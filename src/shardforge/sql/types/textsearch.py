@@ -32,12 +32,12 @@ TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
 WEIGHTS: Final = "DCBA"
 POSITION_MAX: Final = 16383
 PLACES_MAX: Final = 255
-"""Of one lexeme."""
+"""The limit on the positions of one lexeme."""
 LEXEME_BYTES_MAX: Final = 2046
 VECTOR_BYTES_MAX: Final = 1_048_575
-"""Of lexemes and their places, as PostgreSQL stores them."""
+"""The limit on the bytes of lexemes and positions, as PostgreSQL stores them."""
 FEW: Final = VECTOR_BYTES_MAX // (LEXEME_BYTES_MAX + 2 * PLACES_MAX + 2)
-"""So many lexemes always fit."""
+"""The number of lexemes that always fit in a tsvector."""
 _WORD_AHEAD: Final = TokenPattern(r"\s*+\S")
 _LEXEME: Final = TokenPattern(
     r"\s*(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]++|\\.)*|:(?=\S)(?:[^\s\\]++|\\.)*))", re.DOTALL
@@ -165,7 +165,7 @@ class Word(NamedTuple):
 
 
 class Not(NamedTuple):
-    """No match of the other."""
+    """The negation of a query."""
 
     arg: Query
 
@@ -194,7 +194,7 @@ Operand: TypeAlias = Callable[[str, int, bool], Query]
 
 _END: Final = (None,) * 5
 TOKENS_MAX: Final = 100_000
-"""Of a query, whose tree is freed in one turn. In a row, a tenth of them is too deep."""
+"""The limit on a query's tokens, as its tree is freed without yielding. A chain of a tenth of them is too deep."""
 
 
 def check_query_size(count: int) -> None:

@@ -23,7 +23,7 @@ _WORD: Final = re.compile(r"\S*+")
 
 
 def check_short(text: str, what: str) -> None:
-    """For what nobody writes at length, and no pattern reads in pieces. Raises: 54000."""
+    """Refuse a long text where only short ones make sense and no pattern reads in pieces. Raises: 54000."""
     if len(text) > sliced.SMALL:
         raise QueryError(f"{what} is too long: it may have {sliced.SMALL} characters", "54000")
 

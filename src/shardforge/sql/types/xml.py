@@ -20,13 +20,13 @@ _SPACE: Final = re.compile(r"\s*+")
 _PIECE: Final = 1 << 17
 """Expat reads so many characters in a few milliseconds."""
 _TOKEN_BYTES_MAX: Final = 10_000_000
-"""Of a tag or a comment, as in libxml2. Expat reads one that has not ended again with each piece."""
+"""The size limit of a tag or comment, as in libxml2. Expat rereads an unfinished one with each piece."""
 _KEPT_MAX: Final = 100_000
 """Different names, and elements in one another: expat moves and frees its tables of them in one call."""
 
 
 def declaration_end(text: str, start: int = 0) -> int:
-    """Behind the declaration that begins at a place; that place if none does."""
+    """The position after the declaration that begins at `start`; `start` if none does."""
     if _DECLARATION.match(text, start) is None:
         return start
     end = text.find(">", start)
@@ -46,7 +46,7 @@ def _has_doctype(text: str, at: int) -> bool:
 
 
 def problem_of(text: str, *, document: bool) -> str:
-    """What is wrong with a document, or else with content, which is anything that may stand in one; "" for nothing."""
+    """The error in an XML document, or in XML content if `document` is false; "" when it is well-formed."""
     start = declaration_end(text)
     is_content = not document and not _has_doctype(text, start)
     parser = expat.ParserCreate()

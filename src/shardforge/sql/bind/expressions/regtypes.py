@@ -116,7 +116,7 @@ def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
 
 
 def _name_and_rest(text: str) -> tuple[str, str]:
-    """What stands before the first left parenthesis, and behind it."""
+    """Split a text at its first left parenthesis."""
     at = text.find("(")
     return (text, "") if at < 0 else (text[:at], text[at + 1 :].strip())
 

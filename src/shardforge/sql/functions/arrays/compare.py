@@ -32,7 +32,7 @@ def _identity(value: Any) -> Any:
 
 
 def _order(key: Key, a: Array, b: Array) -> int:
-    """Below, above or 0, as the keys of `array_sort_key` compare; they are not made, as arrays may be long."""
+    """Compare as the keys of `array_sort_key` do, giving a sign. The keys are not built, as arrays may be long."""
     for x, y in zip(each(a.elements), b.elements, strict=False):
         if x is y:
             continue
@@ -225,7 +225,7 @@ def array_replace(arg_types: tuple[int, ...], _result_type: int) -> Callable[...
 
 @implements("width_bucket_array", typed=True)
 def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
-    """Which of the sorted thresholds a value falls behind."""
+    """width_bucket: the number of sorted thresholds that a value has reached."""
     key = element_key(arg_types[1])
 
     def call(value: Any, thresholds: Array) -> int:

@@ -56,19 +56,19 @@ def regexp_replace(text: str, pattern: str, replacement: str, flags: str = "") -
 
 @implements("regexp_split_to_array(citext,citext)", "regexp_split_to_array(citext,citext,text)")
 def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
-    """What is between the matches."""
+    """The parts between the matches."""
     return regexp.regexp_split_to_array(text, pattern, _flags(flags))
 
 
 @implements("regexp_split_to_table(citext,citext)", "regexp_split_to_table(citext,citext,text)")
 def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[str]:
-    """What is between the matches, as rows."""
+    """The parts between the matches, as rows."""
     return regexp.regexp_split_to_table(text, pattern, _flags(flags))
 
 
 @implements("strpos(citext,citext)")
 def strpos(text: str, part: str) -> int:
-    """Where a part begins, from 1; 0 when it is not there."""
+    """The position of a substring, from 1; 0 when it is absent."""
     return position_of(folded(text), folded(part))
 
 
@@ -93,7 +93,7 @@ def replace(text: str, old: str, new: str) -> str:
 
 @implements("split_part(citext,citext,integer)")
 def split_part(text: str, delimiter: str, number: int) -> str | None:
-    """One of the parts between delimiters; NULL when there are fewer."""
+    """The n-th field between delimiters; NULL when there are fewer."""
     return next(islice(_fields(text, delimiter), number - 1, None), None) if number > 0 else None
 
 

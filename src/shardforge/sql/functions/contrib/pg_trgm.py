@@ -72,7 +72,7 @@ def fixed_words(pattern: str) -> Iterator[tuple[str, bool, bool]]:
 
 
 def _characters(pattern: str) -> Iterator[tuple[str, bool]]:
-    """Each character, and whether it stands for others."""
+    """The characters of a LIKE pattern, each with whether it is a wildcard."""
     characters = iter(pattern)
     for char in characters:
         if char == "\\":
@@ -148,13 +148,13 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
 
 @implements("word_similarity")
 def word_similarity(needle: str, text: str) -> float:
-    """How alike the first text is to any stretch of the second."""
+    """The greatest similarity between the first text and any stretch of the second."""
     return _in_words(needle, text, strict=False)
 
 
 @implements("strict_word_similarity")
 def strict_word_similarity(needle: str, text: str) -> float:
-    """How alike the first text is to any stretch of whole words of the second."""
+    """The greatest similarity between the first text and any stretch of whole words of the second."""
     return _in_words(needle, text, strict=True)
 
 
@@ -203,7 +203,7 @@ _operators(
 
 @implements("show_limit", context=True)
 def show_limit(context: EvalContext) -> float:
-    """From which likeness on `%` is true."""
+    """The similarity threshold of the operator `%`."""
     return limit(context, "pg_trgm.similarity_threshold")
 
 

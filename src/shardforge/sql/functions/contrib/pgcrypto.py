@@ -173,13 +173,13 @@ def encrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
 
 
 def _through(cipher: Any, data: bytes) -> bytes:
-    """What an encryptor or a decryptor makes of whole blocks."""
+    """Run whole blocks through an encryptor or a decryptor."""
     return sliced.joined([*map(cipher.update, sliced.slices(data, sliced.SMALL)), cipher.finalize()])
 
 
 @implements("pg_decrypt")
 def decrypt(data: bytes, key: bytes, name: str) -> bytes:
-    """What `encrypt` was given. Raises: 39000, 22023."""
+    """The inverse of `encrypt`. Raises: 39000, 22023."""
     return decrypt_iv(data, key, b"", name)
 
 
@@ -203,7 +203,7 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
 
 @implements("pg_random_bytes")
 def gen_random_bytes(count: int) -> bytes:
-    """So many random bytes."""
+    """`count` random bytes."""
     if not 1 <= count <= RANDOM_BYTES_MAX:
         raise QueryError("Length not in range", "39000")
     return secrets.token_bytes(count)

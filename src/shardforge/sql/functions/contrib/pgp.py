@@ -76,7 +76,7 @@ def _opened(message: bytes, key: bytes | None, password: str) -> tuple[bytes, by
 
 @implements("pgp_sym_decrypt_bytea")
 def decrypt_with_password(message: bytes, password: str, options: str = "") -> bytes:
-    """What a message for a password holds. Raises: 39000."""
+    """The content of a message that was encrypted with a password. Raises: 39000."""
     options_of(options)
     return _opened(message, None, password)[1]
 
@@ -93,7 +93,7 @@ def decrypt_text_with_password(message: bytes, password: str, options: str = "")
 
 @implements("pgp_pub_decrypt_bytea")
 def decrypt_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> bytes:
-    """What a message for a public key holds. Raises: 39000."""
+    """The content of a message that was encrypted with a public key. Raises: 39000."""
     options_of(options)
     return _opened(message, key, password)[1]
 
@@ -159,7 +159,7 @@ def _corrupt() -> QueryError:
 
 
 def _armored(text: str) -> tuple[str, str, str]:
-    """Its lines of headers, its data and its checksum; RFC 9580 leaves the checksum out."""
+    """The header lines, data and checksum of an armored text. RFC 9580 leaves the checksum out."""
     text = sliced.replaced(text, "\r\n", "\n")
     seconds = SECONDS_MAX + len(text) / sliced.PIECE  # only what is no armor makes the search try many ways
     try:

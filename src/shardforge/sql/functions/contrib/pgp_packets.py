@@ -52,7 +52,7 @@ class Reader:
         return self.data[self.at - size : self.at]
 
     def rest(self) -> bytes:
-        """All bytes that are left."""
+        """Take the remaining bytes."""
         return self.take(self.left)
 
     def number(self, size: int = 1) -> int:
@@ -130,7 +130,7 @@ class Symmetric(NamedTuple):
         return sliced.joined(made)
 
     def decrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
-        """What `encrypted` was given. The key stream is each block before, encrypted by itself."""
+        """The inverse of `encrypted`. The key stream of each block is the encryption of the block before."""
         if len(key) != self.key_size:
             raise corrupt()
         encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update

@@ -100,7 +100,7 @@ def json_typeof(text: str) -> str:
 
 @implements("json_array_length")
 def array_length(text: str) -> int:
-    """How many elements."""
+    """The number of elements."""
     node = outline(text, strict=False)
     if node.kind == "array":
         return len(node.items)
@@ -118,13 +118,13 @@ def _elements(text: str, function: str) -> Sequence[Node]:
 
 @implements("json_array_elements")
 def array_elements(text: str) -> Iterator[str]:
-    """Each element."""
+    """The elements of an array."""
     return (text[n.start : n.end] for n in _elements(text, "json_array_elements"))
 
 
 @implements("json_array_elements_text")
 def array_elements_text(text: str) -> Iterator[str | None]:
-    """Each element as text."""
+    """The elements of an array, as text."""
     return (_plain(text, n) for n in _elements(text, "json_array_elements_text"))
 
 
@@ -139,19 +139,19 @@ def _fields(text: str) -> Sequence[tuple[str, Node]]:
 
 @implements("json_each")
 def each(text: str) -> Iterator[tuple[str, str]]:
-    """Each key and value."""
+    """The keys and values of an object."""
     return ((name, text[n.start : n.end]) for name, n in _fields(text))
 
 
 @implements("json_each_text")
 def each_text(text: str) -> Iterator[tuple[str, str | None]]:
-    """Each key and value as text."""
+    """The keys of an object, with their values as text."""
     return ((name, _plain(text, n)) for name, n in _fields(text))
 
 
 @implements("json_object_keys")
 def object_keys(text: str) -> Iterator[str]:
-    """Each key."""
+    """The keys of an object."""
     node = outline(text)
     if node.kind != "object":
         what = "an array" if node.kind == "array" else "a scalar"

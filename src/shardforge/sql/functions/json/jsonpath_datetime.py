@@ -131,7 +131,7 @@ def moment_by_template(text: str, template: str) -> Moment:
 
 
 def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | None:
-    """Below, above or 0; None for a time of day and a date. Raises: 0A000 when a zone is needed and none is given."""
+    """The sign of a comparison; None for a time of day and a date. Raises: 0A000 if a needed zone is missing."""
     if (left.kind in _OF_DAY) != (right.kind in _OF_DAY):
         return None
     if left.kind.endswith("tz") != right.kind.endswith("tz"):

@@ -1,4 +1,4 @@
-"""JSON as rows: json_to_record and json_populate_record, their sets, and their jsonb kin.
+"""JSON as rows: json_to_record and json_populate_record, their set forms, and the same for jsonb.
 
 The columns of json_to_record are known to the binder alone; without them a call is refused. `record_reader(function,
 columns)` gives the callable. json_populate_record takes them from the type of its first argument. Each value goes
@@ -56,19 +56,19 @@ class _TreeItem:
         return format_tree(self._tree)
 
     def text(self) -> str:
-        """As ->> gives it."""
+        """The item's text, as ->> returns it."""
         return as_text(self._tree) or ""
 
     def items(self) -> Iterator[_Item]:
         return map(_TreeItem, each(self._tree))
 
     def fields(self, names: Collection[str]) -> dict[str, _Item]:
-        """Those with these names."""
+        """The object's fields that have these names."""
         return {name: _TreeItem(self._tree[name]) for name in names if name in self._tree}
 
 
 class _TextItem:
-    """The same of json."""
+    """A value inside a json text."""
 
     __slots__ = ("_document", "_node", "kind")
 
@@ -160,7 +160,7 @@ class _Reader:
 
 
 def _readers(settings: TypeSettings, oid: int) -> list[_Reader]:
-    """What reads the fields of a composite type."""
+    """The readers of a composite type's fields."""
     return [_Reader(Column(*field), settings) for field in composite_fields(settings, oid)]
 
 
@@ -240,7 +240,7 @@ def _without_columns(function: str) -> Callable[[Any], Any]:
 
 
 def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | None) -> list[_Reader]:
-    """What reads the fields of the first argument, whose type says them or, for a record, its value."""
+    """The readers of the first argument's fields. Its type defines them or, for a record, its value does."""
     if result != oids.RECORD:
         return _readers(ctx.settings, result)
     if base is None:
@@ -249,7 +249,7 @@ def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | Non
 
 
 def _populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
-    """json_populate_record or one of its kin, for the types of a call."""
+    """The factory of json_populate_record or a similar function, for the types of a call."""
 
     def factory(arg_types: tuple[int, ...], result: int) -> Callable[..., Any]:
         if result != oids.RECORD and not types.is_row_type(result):
@@ -274,7 +274,7 @@ def _populating(function: str) -> Callable[[tuple[int, ...], int], Callable[...,
 
 
 def _populated_with(function: str, columns: Sequence[Column]) -> Callable[..., Iterator[tuple[Any, ...]]]:
-    """The same with a column definition list, which must be what a record that is given has."""
+    """A populating function with a column definition list, which a given record must match."""
     populate = _populating(function)((), oids.RECORD)
     names, wanted = tuple(column.name for column in columns), tuple(column.oid for column in columns)
 

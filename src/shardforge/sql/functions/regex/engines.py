@@ -24,13 +24,13 @@ from shardforge.scheduler.yielding import due, each, on_thread, yield_point
 from shardforge.sql.types.tokens import patiently
 
 SECONDS_MAX: Final = 10.0
-"""How long `regex` may search one value."""
+"""The time limit for `regex` to search one value."""
 LARGE_TEXT: Final = 500_000
 """Bytes that are searched on a thread: a few milliseconds."""
 LONG_SOURCE: Final = 2_000
 """Characters of an expression that Python reads in some two milliseconds."""
 MEMORY_MAX: Final = 4 << 20
-"""Of one expression's automaton. RE2 works on without one, only slower."""
+"""The memory limit of one expression's automaton. Beyond it RE2 still works, only slower."""
 _NOWHERE: Final = (-1, -1)
 _CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
 """The bytes of UTF-8 that begin no character."""
@@ -59,15 +59,15 @@ class Match:
         self._spans = spans
 
     def span(self, group: int = 0, /) -> Span:
-        """Where it, or a submatch, begins and ends."""
+        """The start and end of the match, or of a submatch."""
         return self._spans[group]
 
     def start(self) -> int:
-        """Where it begins."""
+        """The start of the match."""
         return self._spans[0][0]
 
     def end(self) -> int:
-        """Where it ends."""
+        """The end of the match."""
         return self._spans[0][1]
 
     def groups(self) -> tuple[str | None, ...]:
@@ -89,7 +89,7 @@ class Subject:
         self.data = sliced.encoded(text, "surrogatepass")
         self._characters = 0
         self._passed = 0
-        """So many characters are so many bytes: the last place that was asked for."""
+        """The last position that was asked for, kept in characters and in bytes."""
         self.slow = len(self.data) > LARGE_TEXT
         """Whether the next search may take long; the last one tells."""
 
@@ -189,7 +189,7 @@ class Linear:
         return [(subject.character(low), subject.character(high)) for low, high in spans]
 
     def fits(self, subject: Subject, begin: int, end: int) -> bool:
-        """Whether it matches all that is between two places."""
+        """Whether the expression matches the whole text between two positions."""
         found = _asked(self._longest, re2._Anchor.ANCHOR_BOTH, subject, subject.byte(begin), subject.byte(end))
         return found[0] != _NOWHERE
 

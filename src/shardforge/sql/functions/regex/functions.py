@@ -100,7 +100,7 @@ implements("regexp_like_no_flags")(lambda text, pattern: regexp_like(text, patte
 
 @implements("regexp_count", "regexp_count_no_flags", "regexp_count_no_start")
 def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
-    """How many matches there are."""
+    """The number of matches."""
     _positive(start, "start")
     regex = compile_regex(pattern, _without_global(flags, "regexp_count()"))
     return sum(1 for _ in regex.matches(text, start - 1))
@@ -133,7 +133,7 @@ def regexp_instr(
     flags: str = "",
     group: int = 0,
 ) -> int:
-    """Where the n-th match (or its submatch) begins, or just after its end; 0 for none."""
+    """The position where the n-th match (or its submatch) begins, or the one just after its end; 0 for none."""
     _positive(start, "start")
     _positive(n, "n")
     if endoption not in (0, 1):
@@ -182,11 +182,11 @@ implements("substring(text,text,text)")(
 
 
 _REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for n in range(1, 10)}}
-"""What a character means behind a backslash."""
+"""The meaning of each character after a backslash in a replacement."""
 
 
 def _parts(replacement: str) -> Iterator[str | int]:
-    """Its plain texts, and the numbers of the submatches between them: 0 for the whole match."""
+    """Split a replacement into plain texts and submatch numbers; 0 is the whole match."""
     done = at = 0
     while (at := replacement.find("\\", at)) >= 0:
         meant = _REFERENCES.get(replacement[at + 1 : at + 2])
@@ -203,7 +203,7 @@ def _parts(replacement: str) -> Iterator[str | int]:
 
 @lru_cache(maxsize=64)
 def _template(replacement: str) -> tuple[Sequence[str | int], bool]:
-    """Its parts, and whether a submatch is among them."""
+    """The parts of a replacement, and whether a submatch is among them."""
     parts = frozen(_parts(replacement))
     return parts, any(isinstance(part, int) and part for part in parts)
 
@@ -263,14 +263,14 @@ def textregexreplace_extended(
 
 @implements("regexp_split_to_table", "regexp_split_to_table_no_flags")
 def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterator[str]:
-    """What lies between the matches; empty matches at the ends or just after a match do not count."""
+    """The parts between the matches. Empty matches at the ends or just after a match do not count."""
     regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_table()"))
     return _split(regex, text)
 
 
 @implements("regexp_split_to_array", "regexp_split_to_array_no_flags")
 def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
-    """What lies between the matches, as an array."""
+    """The parts between the matches, as an array."""
     regex = compile_regex(pattern, _without_global(flags, "regexp_split_to_array()"))
     return Array(_split(regex, text))
 

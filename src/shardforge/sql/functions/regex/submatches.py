@@ -1,9 +1,9 @@
-"""Where the groups of a regular expression match, by PostgreSQL's rules.
+"""Places the groups of a regular expression within a match, by PostgreSQL's rules.
 
 It is enough to know whether a part of an expression matches a part of the text: the first of two neighbours gets the
 longest text (or, if it prefers that, the shortest) with which the second still matches the rest; of several branches
 the first that matches counts; of a repeated group the last repetition does. A backreference passes for any text until
-its turn comes; if it then differs from its group, the next possibility is tried. The tree has PostgreSQL's shape,
+it is reached; if it then differs from its group, the next possibility is tried. The tree has PostgreSQL's shape,
 because its shape decides which parts are neighbours: parts without groups that prefer the same are one part.
 
     (\\w+?)(?:-(\\w+))?      ->      (\\w+?)  .  ( * ( -  .  (\\w+) ) )
@@ -28,7 +28,7 @@ _CHARACTERS_A_STEP: Final = 500
 """RE2 reads so many in the time that it takes to ask it."""
 
 MIXED, _GROUP, _REFERENCE = 4, 8, 16
-"""What a part holds: parts that prefer different things, groups, and backreferences."""
+"""Flags for a part's contents: parts with different preferences, groups, and backreferences."""
 _PREFERENCE: Final = LONGER | SHORTER
 _ANY_TEXT: Final = Part(".", 0, None)
 _UNSET: Final = (-1, -1)
@@ -43,7 +43,7 @@ class Tree:
 
     kind: str
     parts: tuple[Part, ...]
-    """What it matches, without regard to groups."""
+    """The pattern that this subtree matches, ignoring groups."""
     flags: int
     children: tuple[Tree, ...] = ()
     group: int = 0
@@ -52,7 +52,7 @@ class Tree:
 
     @cached_property
     def linear(self) -> Linear | None:
-        """Its parts for RE2, if that knows them."""
+        """The subtree compiled for RE2, if RE2 supports it."""
         return linear(_written(self.parts))
 
 
@@ -257,7 +257,7 @@ class Dissection:
         return tree.linear.fits(self._subject, begin, end)
 
     def ends(self, tree: Tree, begin: int, limit: int) -> Iterator[int]:
-        """Where a part that begins at a place may end, what it prefers first."""
+        """The possible ends of a part that starts at `begin`, the preferred one first."""
         if tree.linear is None:
             yield from sorted(self._reached(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
             return
@@ -274,7 +274,7 @@ class Dissection:
             place = tree.linear.longest(self._subject, begin, place - 1) if place > begin else -1
 
     def _reached(self, parts: tuple[Part, ...], places: set[int], limit: int) -> set[int]:
-        """Where parts in a row may end that begin at some places.
+        """The possible ends of a sequence of parts that starts at any of `places`.
 
         This follows all ways at once, for parts that RE2 does not know. `regex` cannot be told where a match has to end
         without losing sight of the text behind.
@@ -290,7 +290,7 @@ class Dissection:
         return places
 
     def _after(self, part: Part, places: set[int], limit: int) -> set[int]:
-        """Where an atom may end that begins at some places."""
+        """The possible ends of an atom that starts at any of `places`."""
         self._spend(1 + len(places))
         if part.branches:
             return set().union(*(self._reached(branch, places, limit) for branch in part.branches))

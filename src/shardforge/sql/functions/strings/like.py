@@ -54,14 +54,14 @@ def like_matcher(pattern: str) -> Matcher:
 
 
 class _Piece:
-    """What stands between two % of a pattern."""
+    """The part of a pattern between two % signs."""
 
     __slots__ = ("_parts", "length", "literal")
 
     def __init__(self) -> None:
         self.length = 0
         self.literal = True
-        """Without a _, so that `text` is what it matches."""
+        """Whether the piece has no _, so that it matches exactly `text`."""
         self._parts: list[str] = Pile()
         """Texts, and an empty one for each _."""
 
@@ -73,11 +73,11 @@ class _Piece:
 
     @property
     def text(self) -> str:
-        """It without its _."""
+        """The piece's text without its _ signs."""
         return sliced.enclosed("", self._parts, "", "")
 
     def expression(self) -> re.Pattern[str]:
-        """It matches texts of one length only, so nothing in it is tried twice."""
+        """The piece as a regular expression. It matches one length only, so it never backtracks."""
         return compiled(sliced.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
 
     def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
@@ -122,7 +122,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
 
 
 def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
-    """The same where some piece has a _."""
+    """The matcher for a pattern in which some piece has a _."""
     begins, ends = head.expression().match, tail.expression().match
     searches = frozen(piece.search() for piece in each(inner))
     if len(searches) == 1 and not head.length and not tail.length:
@@ -144,7 +144,7 @@ def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
 
 
 def _unfinished(pattern: str) -> Matcher:
-    """For a pattern that a lone escape character ends: an error for a text that gets that far, else no match."""
+    """The matcher for a pattern that ends in a lone escape: an error for a text that gets that far, else no match."""
     reaches = like_matcher(sliced.enclosed("", [pattern], "", "_%"))
 
     def match(text: str) -> bool:
@@ -180,7 +180,7 @@ def texticnlike(text: str, pattern: str) -> bool:
 
 
 def _characters(data: bytes) -> str:
-    """One for each byte."""
+    """Decode bytes to one character each."""
     if len(data) <= sliced.PIECE:
         return data.decode("latin-1")
     return sliced.grown(map(_characters, sliced.slices(data, sliced.PIECE)))

@@ -85,7 +85,7 @@ def repeat(text: str, count: int) -> str:
 
 
 def cycled(text: AnyStr, length: int) -> Iterator[AnyStr]:
-    """The first `length` characters or bytes of the endlessly repeated text, in pieces with a breath after each."""
+    """The first `length` characters or bytes of the endlessly repeated text, in pieces with a yield after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):
         yield from sliced.slices(block[: length - at], PIECE)
@@ -155,7 +155,7 @@ implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
 
 @implements("textpos", "byteapos")
 def position_of(value: Any, part: Any) -> int:
-    """Where a part begins, from 1; 0 when it is not there."""
+    """The position of a substring, from 1; 0 when it is absent."""
     found: int = value.find(part)
     return found + 1
 
@@ -205,19 +205,19 @@ def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
 
 @implements("ltrim", "ltrim1", "bytealtrim")
 def ltrim(value: Any, characters: Any = " ") -> Any:
-    """Without these characters at the beginning."""
+    """Remove these characters from the beginning."""
     return sliced.left_stripped(value, characters)
 
 
 @implements("rtrim", "rtrim1", "byteartrim")
 def rtrim(value: Any, characters: Any = " ") -> Any:
-    """Without these characters at the end."""
+    """Remove these characters from the end."""
     return sliced.right_stripped(value, characters)
 
 
 @implements("btrim", "btrim1", "byteatrim")
 def btrim(value: Any, characters: Any = " ") -> Any:
-    """Without these characters at either end."""
+    """Remove these characters from both ends."""
     return sliced.stripped(value, characters)
 
 

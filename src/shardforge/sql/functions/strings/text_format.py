@@ -1,4 +1,4 @@
-"""format(), concat(), quoting, and what else turns values of any type into text.
+"""format(), concat(), quoting, and other functions that convert values of any type to text.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{varlena,quote,ruleutils,misc}.c.
 """
@@ -44,7 +44,7 @@ def _as_it_is(_context: EvalContext, value: str) -> str:
 
 @lru_cache(maxsize=512)
 def _written_by(output: Callable[[TypeSettings], Output]) -> TextOf:
-    """One function for all arguments of a type: a VARIADIC array may have millions."""
+    """The writer that all arguments of a type share, since a VARIADIC array may have millions."""
     return lambda context, value: output(context.settings)(value)
 
 
@@ -194,7 +194,7 @@ def _number(digits: str) -> int:
 
 
 class _Formatter:
-    """One call of format(): which argument comes next is its state."""
+    """The state of one call of format(), which tracks the next argument."""
 
     def __init__(self, context: EvalContext, texts: tuple[TextOf, ...], args: tuple[Any, ...]) -> None:
         self.context = context

@@ -144,7 +144,7 @@ def read_json(document: str) -> Any:
 
 
 def json_to_tsvector(config: Configuration, document: str, flags: Jsonb) -> TsVector:
-    """The same of json, whose parts are as they are written."""
+    """The tsvector of a json document, whose parts are taken in their written order."""
     return _of_tree(config, read_json(document), _wanted(flags))
 
 
@@ -161,7 +161,7 @@ def _last(vector: TsVector) -> int:
 
 
 def strings_of_json(config: Configuration, document: str) -> TsVector:
-    """The same of json."""
+    """The tsvector of the strings in a json document."""
     return json_to_tsvector(config, document, _STRINGS)
 
 
@@ -175,7 +175,7 @@ implements("get_current_ts_config", context=True)(current)
 
 @implements("tsvector_concat")
 def concat(vector: TsVector, other: TsVector) -> TsVector:
-    """Both, the places of the other behind those of the first."""
+    """Concatenate two tsvectors, shifting the second's positions behind the first's."""
     shift = _last(vector)
     moved = (
         (lexeme, [min((place >> 2) + shift, POSITION_MAX) << 2 | place & 3 for place in places])
@@ -193,7 +193,7 @@ def _weight(letter: str) -> int:
 
 @implements("tsvector_setweight")
 def setweight(vector: TsVector, letter: str) -> TsVector:
-    """All places with another weight."""
+    """Give all positions one weight."""
     weight = _weight(letter)
     return frozen((lexeme, tuple(place & ~3 | weight for place in places)) for lexeme, places in each(vector))
 
@@ -300,7 +300,7 @@ def to_tsquery(config: Configuration, text: str) -> str:
 
 
 def plainto_tsquery(config: Configuration, text: str) -> str:
-    """All words of a text."""
+    """The query that requires all words of a text."""
     return _finished(_joined(_words(config, text), "&"))
 
 
@@ -316,7 +316,7 @@ _NEGATIONS_MAX: Final = 32
 
 
 def websearch_to_tsquery(config: Configuration, text: str) -> str:
-    """As search engines read it: "a phrase", or, -not. Nothing is an error."""
+    """Parse a query in the syntax of search engines: "a phrase", or, -not. No text is an error."""
     found: list[list[Query]] = [[]]
     at = count = 0
     while part := _WEB_OPERAND.match(text, at):
@@ -394,7 +394,7 @@ implements("tsquery_numnode")(lambda query: sum(1 for _ in _nodes(parse_query(qu
 
 
 def _indexable(tree: Query | None) -> Query | None:
-    """What an index can look for: without negations."""
+    """The part of a query that an index can look for, which excludes negations."""
     if tree is None or isinstance(tree, Not):
         return None
     if isinstance(tree, Word):

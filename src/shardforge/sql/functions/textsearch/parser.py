@@ -54,7 +54,7 @@ _patterns: dict[tuple[bool, bool], re.Pattern[str]] = {}
 
 
 def _pattern(*, hidden: bool, comments: bool) -> re.Pattern[str]:
-    """What finds the next token. `hidden`: amid a script; `comments`: whether one may have an end."""
+    """The pattern of the next token. `hidden`: inside a script; `comments`: whether a comment may have an end."""
     found = _patterns.get((hidden, comments))
     if found is None:
         # To compile one takes a tenth of a second on a slow machine.
@@ -134,7 +134,7 @@ for _several in ("word", "url_path", "url", "tag"):
 
 
 def _kind_of_word(word: str, kinds: tuple[int, int, int]) -> int:
-    """One of the kinds for a word of ASCII letters, of letters, and with digits."""
+    """Choose among `kinds` for a word of ASCII letters, of any letters, or with digits."""
     if len(word) > sliced.SMALL:
         return kinds[max(kinds.index(_kind_of_word(part, kinds)) for part in sliced.slices(word, sliced.SMALL))]
     if word.isascii():

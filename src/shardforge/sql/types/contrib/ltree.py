@@ -54,7 +54,7 @@ def parse_path(text: str) -> str:
 
 
 def label_pattern(name: str, modifiers: str) -> str:
-    """What matches one label and its dot: @ without case, * by its beginning, % by its words."""
+    """The regular expression for one label and its dot: @ ignores case, * matches a prefix, % matches words."""
     anything = "[^.]*" if "*" in modifiers else ""
     if "%" in modifiers:
         word_end = "[^._]*" if "*" in modifiers else ""

@@ -82,7 +82,7 @@ _TREES = json.JSONDecoder(
 
 
 def _nothing(_: object) -> None:
-    """What is only validated need not be kept."""
+    """Discard a value that is parsed only to validate it."""
 
 
 _VALIDATION = json.JSONDecoder(
@@ -174,7 +174,7 @@ def _json_receiver(settings: TypeSettings) -> Receive:
 
 
 def _versioned_receiver(name: str, parse: Callable[[str], Any]) -> Callable[[TypeSettings], Receive]:
-    """For a binary form that is the number 1 and the text."""
+    """The receiver for a binary form that is the version byte 1 followed by the text."""
 
     def receiver(settings: TypeSettings) -> Receive:
         read = text_receiver(settings)

@@ -1,4 +1,4 @@
-"""Where the values directly inside of a JSON text stand, as `json_text.scan` says it, in a small part of the time.
+"""Finds the positions of the top-level values of a JSON text, as `text.scan` does, but much faster.
 
 What they hold themselves is passed over by Python's own parser. The text has to be valid, as that of the json type is.
 """
@@ -19,7 +19,7 @@ _KINDS: Final = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n
 
 
 def _nothing(_: object) -> None:
-    """What is passed over need not be kept."""
+    """Discard a value that is only skipped."""
 
 
 _SKIPPING: Final = json.JSONDecoder(parse_int=str, parse_float=str)
@@ -52,7 +52,7 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
 
 
 def _space(text: str, at: int) -> int:
-    """Behind the white space at a place."""
+    """The position after the white space that begins at `at`."""
     return sliced.run_end(SPACE, text, at)
 
 

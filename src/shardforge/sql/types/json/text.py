@@ -71,7 +71,7 @@ _SCALARS = {"true": "boolean", "false": "boolean", "null": "null"}
 
 
 class _Scanner:
-    """One pass. `strict` also refuses escapes that text cannot hold, as jsonb must."""
+    """Scans a JSON text in one pass. `strict` also refuses escapes that text cannot hold, as jsonb must."""
 
     def __init__(self, text: str, *, strict: bool) -> None:
         self.text = text

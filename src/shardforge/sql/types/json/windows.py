@@ -1,4 +1,4 @@
-"""Long JSON texts, read by Python's parser a window at a time: that parser gives nobody else a turn. PURE.
+"""Reads long JSON texts one window at a time, because Python's parser never yields. PURE.
 
 A value that fits a window is read by one call. Larger arrays, objects, strings and numbers are taken apart here.
 Their items, or the pairs that `object_pairs_hook` gets, are a `LongList`.
@@ -39,7 +39,7 @@ Reader = Callable[[int], tuple[Any, int]]
 
 
 def reader(decoder: JSONDecoder, text: str) -> Reader:
-    """What reads values of a text as `decoder` does."""
+    """A function that reads values from a text as `decoder` does."""
     return partial(decoder.raw_decode, text) if len(text) <= AT_ONCE else _Windows(decoder, text).value
 
 
