@@ -1,4 +1,4 @@
-"""What a replica does about a full disk (decision 28).
+"""What a replica does about a full disk (docs/design/storage-and-repair.md).
 
 A leader takes room in its log before it makes an entry. What finds none is refused, so it keeps nothing else waiting:
 

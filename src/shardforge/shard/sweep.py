@@ -1,7 +1,8 @@
 """One step of a look at all versions of a shard, for those that no reader needs.
 
 RocksDB steps over removed keys in one call, until it has compacted them. So where much is removed, one key in STONES
-stays for a while, as a *stepping stone* at which a scan can give others their turns (decision 60).
+stays for a while, as a *stepping stone* at which a scan can yield
+(docs/design/storage-and-repair.md).
 """
 
 from __future__ import annotations

@@ -156,11 +156,20 @@ def test_every_command_is_documented() -> None:
         assert f"shardforge {name}" in text, name
 
 
+def anchors_of(document: Path) -> set[str]:
+    text = document.read_text(encoding="utf-8")
+    headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
+    named = re.findall(r'<a id="([\w-]+)"', text)
+    return {*named, *(re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings)}
+
+
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_links_lead_somewhere(document: Path) -> None:
-    for target in re.findall(r"\]\(([^)#\s]+)", document.read_text(encoding="utf-8")):
+    for target, anchor in re.findall(r"\]\(([^)#\s]*)#?([^)\s]*)", document.read_text(encoding="utf-8")):
         if "://" not in target:
-            assert (document.parent / target).exists(), target
+            page = document.parent / target if target else document
+            assert page.exists(), target
+            assert not anchor or anchor in anchors_of(page), f"{target}#{anchor}"
 
 
 def test_metrics_named_exist() -> None:
@@ -175,9 +184,28 @@ def test_the_version_is_the_same_everywhere() -> None:
     assert re.search(rf"^## {re.escape(__version__)}\b", read("CHANGELOG.md"), re.MULTILINE)
 
 
+RECORDS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
+
+
 def test_decision_records_are_numbered_and_titled() -> None:
-    records = sorted((ROOT / "docs" / "decisions").glob("*.md"))
-    numbers = [int(record.name[:4]) for record in records]
+    numbers = [int(record.name[:4]) for record in RECORDS]
     assert len(set(numbers)) == len(numbers)
-    for record in records:
-        assert record.read_text(encoding="utf-8").startswith(f"# {int(record.name[:4])}"), record.name
+    for record in RECORDS:
+        assert record.read_text(encoding="utf-8").startswith(f"# {int(record.name[:4])}."), record.name
+
+
+def test_the_index_has_every_record_and_design_page() -> None:
+    index = read("docs", "decisions", "README.md")
+    for page in [*RECORDS, *ROOT.glob("docs/design/*.md")]:
+        assert f"{page.name})" in index, page.name
+
+
+def test_cited_records_and_pages_exist() -> None:
+    numbers = {int(record.name[:4]) for record in RECORDS}
+    code = [file for folder in ("src", "tests", "bench") for file in (ROOT / folder).rglob("*.py")]
+    for file in [*DOCUMENTS, *code, *ROOT.glob("*.py"), ROOT / "Makefile", ROOT / "pyproject.toml"]:
+        text = file.read_text(encoding="utf-8")
+        for number in re.findall(r"ecision(?:s?\s+|s/)(\d+)", text):
+            assert int(number) in numbers, f"{name_of(file)} cites record {number}"
+        for page in re.findall(r"docs/[\w/-]+\.md", text):
+            assert (ROOT / page).exists(), f"{name_of(file)} cites {page}"
