@@ -92,15 +92,27 @@ def modules_named(document: str) -> set[str]:
     return {w for w in expanded if re.fullmatch(r"[a-z_][\w/]*(\.py|/)|(sql|server|tests)/[\w/]+", w)}
 
 
-OUTSIDE = ("cluster/", "shards/", "logs/", "data/", "wal/", "docs/", "bench/")
-"""Folders of the data directory, and of the repository beside the source."""
+OUTSIDE = (
+    "cluster/",
+    "shards/",
+    "logs/",
+    "data/",
+    "wal/",
+    "damaged/",
+    "columns/",
+    "docs/",
+    "bench/",
+    "dist/",
+    "conftest.py",
+)
+"""Names in the data directory, in the repository beside the source, and in a user's project."""
 
 
-@pytest.mark.parametrize("name", ["docs/ARCHITECTURE.md", "CONTRIBUTING.md", "README.md", "docs/sql.md"])
-def test_modules_named_exist(name: str) -> None:
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+def test_modules_named_exist(document: Path) -> None:
     files = {f.relative_to(SOURCE).as_posix() for f in SOURCE.rglob("*.py")}
     packages = {Path(f).parent.as_posix() for f in files}
-    for module in modules_named(read(*name.split("/"))):
+    for module in modules_named(document.read_text(encoding="utf-8")):
         if (ROOT / module).exists() or module.startswith(OUTSIDE):
             continue
         if module.endswith(".py"):
@@ -109,12 +121,18 @@ def test_modules_named_exist(name: str) -> None:
             assert module.rstrip("/") in packages, module
 
 
+def test_the_tours_name_the_files_that_define_things() -> None:
+    for name, path in re.findall(r"`([\w.]+)`\s\(`([\w/]+\.py)`\)", read("docs", "ARCHITECTURE.md")):
+        source = (SOURCE / path).read_text(encoding="utf-8")
+        for part in name.split("."):
+            assert re.search(rf"\b(class|def) {part}\b", source), f"{name} in {path}"
+
+
 def test_every_package_is_on_the_map() -> None:
     text = read("docs", "ARCHITECTURE.md")
     named = modules_named(text) | set(CODE.findall(text))
-    for package in sorted(f.parent.name for f in SOURCE.glob("*/__init__.py")):
-        inside = [word for word in named if word.startswith((f"{package}/", f"{package}.py"))]
-        assert inside, f"{package}/ is not on the code map"
+    for package in sorted(f.parent.relative_to(SOURCE).as_posix() for f in SOURCE.glob("*/**/__init__.py")):
+        assert any(word.startswith(f"{package}/") for word in named), f"{package}/ is not on the code map"
 
 
 COMMANDS: Any = typer.main.get_command(app)
