@@ -85,9 +85,12 @@ class _Preemptible(Coroutine[Any, Any, Any]):
     def throw(self, *error: Any) -> Any:
         """Raise an error where it is."""
         stack, self._stopped = self._stopped, None
-        if stack is None:
-            return self._go_on(self._scheduler.stack(), self._coroutine.throw, error)
-        return self._go_on(stack, error=error[0])
+        try:
+            if stack is None:
+                return self._go_on(self._scheduler.stack(), self._coroutine.throw, error)
+            return self._go_on(stack, error=error[0])
+        finally:
+            error = ()  # its traceback holds this frame
 
     def close(self) -> None:
         """End it where it is."""
@@ -110,7 +113,9 @@ class _Preemptible(Coroutine[Any, Any, Any]):
             outcome = stack.switch(*work) if error is None else stack.throw(error)
         finally:
             scheduler.running = outer
+            work, error = (), None  # an error's traceback holds this frame
         result, raised = outcome
+        outcome.clear()
         self._used = 0.0
         if result is None and (raised is None or raised is _STOPPED):
             now = scheduler.now()
@@ -127,7 +132,7 @@ class _Preemptible(Coroutine[Any, Any, Any]):
             try:
                 raise raised
             finally:
-                del outcome, raised  # the error's traceback holds this frame
+                del raised  # the error's traceback holds this frame
         return result
 
 
@@ -309,7 +314,7 @@ class Scheduler:
     def _stop(self, awaited: Any) -> None:
         """Let the others run, and go on when what is awaited is there. Requires: `_is_on_stack`."""
         assert self.running is not None, "only preemptible work stops"
-        self.running.caller.switch((awaited, _STOPPED))
+        self.running.caller.switch([awaited, _STOPPED])
 
     def bury(self, rows: list[Any], weight: int) -> None:
         """See `yielding.bury`."""

@@ -14,14 +14,14 @@ class Stack(greenlet):  # type: ignore[misc]  # without types
     """Where the event loop waits for this step."""
 
     def run(self) -> None:
-        """Take (function, arguments), give back (result, error)."""
-        outcome: tuple[Any, BaseException | None] = None, None
+        """Take (function, arguments), give back [result, error]."""
+        outcome: list[Any] = [None, None]  # its receiver empties it, or an idle stack would keep an error's frames
         while True:
             function, arguments = self.caller.switch(outcome)
             try:
-                outcome = function(*arguments), None
+                outcome = [function(*arguments), None]
             except GreenletExit:  # nobody will go on with it
                 return
             except BaseException as error:  # noqa: BLE001  # raised where the coroutine is awaited
-                outcome = None, error
+                outcome = [None, error]
             del function, arguments  # they would live until the next step

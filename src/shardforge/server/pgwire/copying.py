@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import aclosing
 from typing import Protocol
 
 from shardforge.errors import NetworkError, QueryError
@@ -57,20 +58,21 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn, ignored: 
 async def send_copy(output: Output, copy: CopyOut) -> None:
     """COPY TO STDOUT."""
     output.add(backend.copy_response(b"H", copy.columns, binary=copy.binary))
-    async for piece in copy.pieces():
-        if isinstance(piece, list):
-            output.add(backend.header(b"d", sum(map(len, piece))))
-            for part in piece:
-                output.add(part)
+    async with aclosing(copy.pieces()) as pieces:  # a change feed holds a snapshot
+        async for piece in pieces:
+            if isinstance(piece, list):
+                output.add(backend.header(b"d", sum(map(len, piece))))
+                for part in piece:
+                    output.add(part)
+                await output.drained()
+                continue
+            for some in parts(piece.splitlines(keepends=True) if not copy.binary else (piece,)):
+                for line in some:
+                    if len(line) > LARGE_BYTES:
+                        output.add(backend.header(b"d", len(line)))
+                        output.add(line)
+                    else:
+                        output.add(backend.copy_data(line))
             await output.drained()
-            continue
-        for some in parts(piece.splitlines(keepends=True) if not copy.binary else (piece,)):
-            for line in some:
-                if len(line) > LARGE_BYTES:
-                    output.add(backend.header(b"d", len(line)))
-                    output.add(line)
-                else:
-                    output.add(backend.copy_data(line))
-        await output.drained()
     output.add(backend.COPY_DONE)
     output.complete(copy.tag())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Final, Protocol
 
 from shardforge.sql.bind.tree import OutputColumn
@@ -49,7 +49,7 @@ class CopyOut(Protocol):
     columns: int
     binary: bool
 
-    def pieces(self) -> AsyncIterator[bytes | list[bytes]]:
+    def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
         """The stream, a piece per row or batch. A row of many megabytes comes alone, in parts."""
         ...
 

@@ -12,6 +12,7 @@ from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
+from tests.peers import until
 
 ROWS = 3000
 MEMORY = 100_000
@@ -111,7 +112,8 @@ async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert spill.used == 0
+    del running  # its error's frames have the file
+    await until(lambda: spill.used == 0)  # a thread may still be writing
     assert open_files() <= before
 
 

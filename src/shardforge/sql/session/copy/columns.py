@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -53,7 +53,7 @@ class ColumnsOut:
         if context.large is not None and columnar is not None:  # asked when the first rows are
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def pieces(self) -> AsyncGenerator[bytes, None]:
         """The file."""
         file = WRITERS[self._form](self._schema)
         async for batch in self._batches():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -181,7 +181,7 @@ class _TextOut(_Out):
 
     binary = False
 
-    async def pieces(self) -> AsyncIterator[bytes | list[bytes]]:
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
         """Lines, joined into pieces of a convenient size."""
         write = line_writer(self._form)
         outputs = [output_function(type_oid, self._settings) for type_oid in self._types]
@@ -208,7 +208,7 @@ class _BinaryOut(_Out):
 
     binary = True
 
-    async def pieces(self) -> AsyncIterator[bytes | list[bytes]]:
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
         """Tuples, and the trailer."""
         senders = [send_function(type_oid, self._settings) for type_oid in self._types]
         write = tuple_writer(senders)

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from shardforge.errors import QueryError
+from shardforge.scheduler import yielding
+from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.sql.execute.context import PORTION_ROWS
 from tests.inprocess import run, running_node, session_of
 
@@ -82,6 +84,7 @@ def test_one_piece_of_many_rows_lets_others_run_after_each_portion() -> None:
             assert prepared is not None
             copy = (await session.run(prepared, ())).copy_in
             assert copy is not None
+            yielding.use(Scheduler(counted_clock(0, 2)))
             beside = asyncio.create_task(others())
             await copy.feed("".join(f"{n}\n" for n in range(rows)).encode())
             await copy.finish()
@@ -89,5 +92,8 @@ def test_one_piece_of_many_rows_lets_others_run_after_each_portion() -> None:
             await session.finish_implicit()
             return await run(session, "SELECT count(*) FROM t")
 
-    assert asyncio.run(main()) == [(rows,)]
+    try:
+        assert asyncio.run(main()) == [(rows,)]
+    finally:
+        yielding.use(None)
     assert turns >= 20, "a node that is busy for long sends no heartbeats"
