@@ -69,8 +69,8 @@ def test_a_crash_keeps_a_file_whatever_else_it_loses(tmp_path: Path) -> None:
     data = tmp_path / "data"
     program = f"""
 import os, pathlib
-from shardforge.storage.rocksdb import RocksEngine
-from shardforge.storage.rocksdb_memory import SharedMemory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
 engine = RocksEngine(pathlib.Path({str(data)!r}), SharedMemory(8 << 20, 8 << 20))
 engine.write([(b"a", b"lost")])
 engine.ingest([pathlib.Path({str(tmp_path / "file")!r}).read_bytes()])

@@ -45,7 +45,7 @@ def test_it_finds_what_a_plain_scan_finds(engine, monkeypatch, seed, reverse):
 @DIRECTIONS
 def test_others_have_a_turn_for_every_few_hundred_removed_keys(engine, monkeypatch, reverse):
     turns = []
-    monkeypatch.setattr(sparse, "breathe", lambda: turns.append(None))
+    monkeypatch.setattr(sparse, "yield_point", lambda: turns.append(None))
     remove(engine, [b"i%08d" % n for n in range(50_000)])
     assert list(engine.scan_sparse(b"i", b"j", reverse=reverse)) == []
     fewest = 50_000 // sparse.REMOVED_MAX
@@ -68,7 +68,7 @@ def test_pairs_that_stay_are_found_once_while_others_write(engine, monkeypatch, 
     engine.write([(key, b"") for key in staying])
     others = [key for key in keys if key not in staying]
     writes = ((chance.choice(others), chance.choice([b"", None, None])) for _ in range(10**6))
-    monkeypatch.setattr(sparse, "breathe", lambda: engine.write([next(writes)]))
+    monkeypatch.setattr(sparse, "yield_point", lambda: engine.write([next(writes)]))
     found = [key for key, _ in engine.scan_sparse(b"i", b"j", reverse=reverse)]
     assert staying <= set(found)
     assert all((earlier > later) if reverse else (earlier < later) for earlier, later in pairwise(found))

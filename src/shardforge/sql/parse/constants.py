@@ -102,7 +102,7 @@ def _number(number: str) -> tuple[str, Value] | None:
 
 
 def literals(text: str) -> list[Literal]:
-    """The positions of the literals in a text that `extract_literals` accepts, in order."""
+    """The positions of the literals in a text that `lift` accepts, in order."""
     found = []
     ascii_only = text.isascii()
     for match in _tokens.finditer(text):
