@@ -1,4 +1,4 @@
-"""What lies at a place: a header, and a folder for each backup, whose manifest is written last.
+"""The layout of a backup place: a header, and a folder for each backup, whose manifest is written last.
 
     shardforge-backup.json              the format's number, the place's id, whether all else is encrypted
     20261218T140307.123456Z/started     of a backup that is not finished: what it needs to go on
@@ -47,7 +47,7 @@ S = TypeVar("S")
 
 
 class Run(Protocol):
-    """As `asyncio.to_thread`."""
+    """Runs a function on a thread, as `asyncio.to_thread` does."""
 
     def __call__(self, call: Callable[[], S], /) -> Awaitable[S]:
         """The call's result."""
@@ -55,7 +55,7 @@ class Run(Protocol):
 
 
 class Header(msgspec.Struct, frozen=True):
-    """What is true of all backups at a place."""
+    """The facts that hold for all backups at a place."""
 
     format: int
     place: str
@@ -67,7 +67,7 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class Started(msgspec.Struct, frozen=True):
-    """What a backup is going to be."""
+    """The record of a backup that has begun."""
 
     wanted: Wanted
     base: str
@@ -78,7 +78,7 @@ class Started(msgspec.Struct, frozen=True):
     """About how much is to be read."""
     host: str = ""
     process: int = 0
-    """Who makes it."""
+    """The id of the process that makes the backup."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -95,15 +95,15 @@ class Backup(msgspec.Struct, frozen=True):
     format: int
     id: str
     after: Timestamp
-    """What was committed after it is there; 0: everything."""
+    """The backup holds the commits after this timestamp; 0: all of them."""
     since: Timestamp
-    """From then on each version is there; of each row's older ones the last."""
+    """From this timestamp on, the backup holds every version. Of each row's older versions it holds the last."""
     until: Timestamp
     base: str
     """The backup whose state is that at `after`; empty: none is needed."""
     files: tuple[File, ...]
     version: str
-    """Of the product that made it."""
+    """The version of the product that made the backup."""
     seconds: float = 0.0
 
     @property
@@ -125,7 +125,7 @@ class Survey(NamedTuple):
     """The finished backups at a place."""
 
     usable: list[Backup]
-    """In order. The manifests of each, and of all that it continues, can be read."""
+    """The usable backups, in order. The manifests of each, and of all that it continues, can be read."""
     unusable: dict[str, str]
     """Why each of the others cannot be restored, by its id."""
 
@@ -299,7 +299,7 @@ class Archive:
 
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
-    """What it takes to bring the state of one of the usable backups: a full one and those after it."""
+    """The backups that a restore of a usable one needs: a full backup and those after it."""
     by_id = {backup.id: backup for backup in backups}
     found = [last]
     while found[-1].base:

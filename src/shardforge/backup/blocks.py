@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 LEVEL: Final = 1
-"""Of Zstandard: level 3 takes twice the time and saves nothing on rows."""
+"""Zstandard's compression level. Level 3 takes twice the time and saves nothing on rows."""
 KEY_BYTES_MIN: Final = 32
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
@@ -52,7 +52,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FileIndex(msgspec.Struct, frozen=True):
-    """What is in a file."""
+    """The index of a file's contents."""
 
     blocks: tuple[Block, ...]
     cursor: bytes
@@ -71,7 +71,7 @@ class Codec:
 
     @classmethod
     def of_key(cls, secret: bytes, salt: bytes) -> Codec:
-        """With the contents of a key file. Raises QueryError 22023 for one that is too short."""
+        """Make a codec from the contents of a key file. Raises QueryError 22023 for one that is too short."""
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # few backups need it
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -94,7 +94,7 @@ class Codec:
         return nonce + self._cipher.encrypt(nonce, packed, where.encode())
 
     def open(self, stored: bytes, where: str) -> bytes:
-        """What was sealed there. Raises StorageError XX001."""
+        """Open the data that was sealed at `where`. Raises StorageError XX001."""
         try:
             if self._cipher is not None:
                 stored = self._cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())

@@ -1,4 +1,4 @@
-"""What a backup or restore asks of a cluster.
+"""The interface through which a backup or a restore calls a cluster.
 
 `local` answers it on the leading node, `shardforge.client` over gRPC.
 """
@@ -34,7 +34,7 @@ class Held(msgspec.Struct, frozen=True):
     last: Timestamp
     """The last backup that this cluster made at the same place, if what has changed since is known; else 0."""
     full: Timestamp
-    """The same of the last full one."""
+    """The same timestamp for the last full backup."""
     size_bytes: int
     """About how much the cluster holds, each row once."""
 
@@ -48,7 +48,7 @@ class Page(msgspec.Struct, frozen=True):
     first: bytes
     last: bytes
     cursor: bytes
-    """From where to go on; empty: this was the last page."""
+    """The place from which to go on; empty: this was the last page."""
     passed: float
     """About which part of all that is stored has been looked at."""
 
@@ -57,7 +57,7 @@ class Landing(msgspec.Struct, frozen=True):
     """A restore that takes data."""
 
     spans: Sequence[tuple[bytes, bytes]]
-    """Whose keys are wanted, as the backup has them."""
+    """The spans whose keys are wanted, as the backup has them."""
     position: bytes
     """Everything up to this key is there, from an attempt before."""
     notices: Sequence[str]

@@ -30,11 +30,11 @@ from shardforge.txn.history import Wanted
 FILE_BYTES: Final = 32 << 20
 """A file ends with the block that reaches this."""
 FULL_SECONDS: Final = 7 * 86400
-"""After so long a backup is a full one again, so that older ones can go."""
+"""After this long a backup is a full one again, so that older ones can go."""
 CHAIN_MAX: Final = 24
 """A restore reads so many backups at most: then one carries all that has changed since the last full one."""
 OTHERS_SECONDS: Final = 7 * 86400
-"""After so long what another machine has not finished is removed."""
+"""A backup that another machine has not finished is removed after this long."""
 
 
 _making: set[str] = set()

@@ -13,7 +13,7 @@ Progress = Callable[[int, int], None]
 """Told how many bytes of about how many are done."""
 
 _SURE: Final = 0.02
-"""Before this part is done there is too little to judge by."""
+"""Until this share is done, there is too little to judge by."""
 
 
 def silent(_done: int, _total: int) -> None:
@@ -30,7 +30,7 @@ class Gauge:
         self._done = 0
 
     def tell(self, size_bytes: int, passed: float) -> None:
-        """So many more bytes are done, and with them this part of the work."""
+        """Note that more bytes are done, and with them this share of the work."""
         self._done += size_bytes
         total = int(self._done / passed) if passed > _SURE else self._guess
         self._progress(self._done, max(self._done, total))

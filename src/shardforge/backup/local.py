@@ -1,4 +1,4 @@
-"""A cluster as backups see it, on the leading node it.
+"""A cluster as backups see it, on the leading node.
 
 Reading is the history of the store. A restore writes rows under new numbers, which nobody can name, and the catalog's
 rows in one transaction at the end: so nothing is seen before all is there. The plan and how far it is are rows of the
@@ -88,7 +88,7 @@ class LocalCluster:
     """`cluster.Cluster` on an instance that serves."""
 
     def __init__(self, instance: Instance) -> None:
-        """Raises ConsensusError on a node that only reads the past."""
+        """Raises ConsensusError on a node that serves only stale reads."""
         if not isinstance(instance.store, Store):
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
         self._instance = instance
@@ -100,7 +100,7 @@ class LocalCluster:
 
     @property
     def instance(self) -> Instance:
-        """Whose cluster it is."""
+        """The instance whose cluster this is."""
         return self._instance
 
     # ---- backups ---------------------------------------------------------------------------------

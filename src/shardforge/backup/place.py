@@ -63,7 +63,7 @@ class Place(Protocol):
         ...
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        """So many bytes of an object."""
+        """Read `length` bytes of an object."""
         ...
 
     async def names(self, prefix: str = "") -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""What a restore makes: everything, one database, or one table, as new objects beside those that are there.
+"""Plans a restore of everything, one database, or one table, as new objects beside those that are there.
 
 A plan is made once, from the catalog's rows as they were at the moment that is restored, and written down: whoever goes
 on with an interrupted restore uses the same numbers. Nothing of it is in the catalog before all data is there.
@@ -51,17 +51,17 @@ O = TypeVar("O", bound=Object)  # noqa: E741
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """What is wanted; all empty: everything."""
+    """The objects to restore; all empty: everything."""
 
     database: str = ""
     table: str = ""
     """[SCHEMA.]NAME in the database."""
     name: str = ""
-    """What the database or the table is to be called; empty: as it was."""
+    """The new name of the database or the table; empty: as it was."""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What a restore makes."""
+    """The objects that a restore makes."""
 
     rows: tuple[bytes, ...]
     """The new objects' descriptors, as the catalog keeps them."""
@@ -70,7 +70,7 @@ class Plan(msgspec.Struct, frozen=True):
     positions: dict[int, bytes]
     """Where sequences are, by their new storage."""
     notices: tuple[str, ...] = ()
-    """What the user should know."""
+    """Notices for the user."""
     types: dict[int, int] = {}
     """The new oids of types, by their old ones."""
 

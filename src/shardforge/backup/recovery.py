@@ -28,7 +28,7 @@ PAGE_ROWS: Final = 2000
 """A few milliseconds of the node that takes them."""
 PAGE_BYTES: Final = 1 << 20
 UNDER_WAY: Final = 6
-"""So many pages are on their way to the cluster."""
+"""This many pages are on their way to the cluster."""
 
 EVERYTHING: Final = Selection()
 
@@ -36,7 +36,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Restored(NamedTuple):
-    """What came of a restore."""
+    """The result of a restore."""
 
     at: Timestamp
     rows: int
@@ -102,7 +102,7 @@ async def restore(
 
 
 def _name(archive: Archive, state: State, wanted: Selection) -> str:
-    """The same for the same restore, so that it is found again."""
+    """A name that is the same for the same restore, so that it is found again."""
     what = (archive.header.place, state.at, wanted, [backup.id for backup in state.backups])
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
 

@@ -1,4 +1,4 @@
-"""What was there at a moment: rows in key order, out of a full backup and those that continue it.
+"""The state at a moment: rows in key order, out of a full backup and those that continue it.
 
 Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
@@ -25,7 +25,7 @@ Versions = dict[bytes, bytes | None]
 """Rows by their keys, in order; None: it is deleted."""
 
 _AHEAD = 8
-"""So many blocks, of all backups, are read before they are needed; one of each at least."""
+"""This many blocks of all backups are read ahead, and at least one of each."""
 
 
 class State:
@@ -67,7 +67,7 @@ class State:
 
     @property
     def passed(self) -> float:
-        """Which part of what `rows` needs has been read."""
+        """The share of the data for `rows` that has been read."""
         return sum(run.done_bytes for run in self._runs) / (sum(run.wanted_bytes for run in self._runs) or 1)
 
     async def rows(self, spans: Sequence[Span], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
@@ -95,7 +95,7 @@ class State:
 
 
 class _Front:
-    """What was read of one backup and not handed out: the rows of a block. What comes later has later keys."""
+    """The rows of one backup's block that were read and not handed out. Later blocks have later keys."""
 
     def __init__(self, reader: AsyncGenerator[Versions, None]) -> None:
         self.reader = reader
@@ -134,7 +134,7 @@ class _Run:
         self._at = at
         self._ahead = ahead
         self.wanted_bytes = self.done_bytes = 0
-        """Of the last reading."""
+        """The bytes that the last read wanted, and those that it has done."""
         self._indexes: dict[str, Sequence[Block]] = {}
 
     async def _blocks(self, file: File) -> tuple[str, Sequence[Block]]:
@@ -144,7 +144,7 @@ class _Run:
         return name, self._indexes[name]
 
     async def read(self, spans: Sequence[Span]) -> AsyncGenerator[Versions, None]:
-        """For each block the newest versions of its keys in the spans; None: the row is deleted."""
+        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
@@ -177,7 +177,7 @@ class _Run:
 
 
 def _inside(rows: Versions, spans: Sequence[Span]) -> Versions:
-    """Those rows whose keys are in the spans."""
+    """The rows whose keys are in the spans."""
     keys = list(rows)
     at = bisect_right(spans, (keys[0], b"\xff" * 16)) - 1
     if at >= 0 and keys[-1] < spans[at][1]:

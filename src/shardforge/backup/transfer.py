@@ -11,7 +11,7 @@ from shardforge.txn.history import Wanted
 
 PART_BYTES: Final = 8 << 20
 LISTS_MAX: Final = 16
-"""So many lists may be under way; an older one was given up."""
+"""This many lists may be under way; an older one was given up."""
 
 
 def again(why: str) -> TransactionError:
@@ -20,7 +20,7 @@ def again(why: str) -> TransactionError:
 
 
 class Parts:
-    """What a node keeps of long pages and lists between two calls."""
+    """The parts of long pages and lists that a node keeps between two calls."""
 
     def __init__(self) -> None:
         self._page: tuple[Wanted, bytes, Page] | None = None

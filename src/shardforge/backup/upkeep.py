@@ -12,7 +12,7 @@ from shardforge.ids import Timestamp
 
 
 class Verified(NamedTuple):
-    """What was found in a backup."""
+    """The result of verifying a backup."""
 
     backup: str
     problem: str

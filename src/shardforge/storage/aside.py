@@ -1,4 +1,4 @@
-"""What is left of damaged replicas, kept for a while in the data directory's folder `damaged/`, for people.
+"""Keeps the files of damaged replicas for a while in the data directory's folder `damaged/`, for operators.
 
 The folder has a bound: the oldest replicas go first, and of the newest one the largest files, but not those that were
 damaged. Nothing else reads it, so all of it may be deleted at any time.

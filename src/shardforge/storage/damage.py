@@ -1,7 +1,7 @@
 """Bytes on disk that are not what was written there, or cannot be read at all, told apart from every other failure.
 
-A replica whose files are damaged is made anew from the other nodes. So whoever finds damage raises `DamageError`,
-naming the file; nothing else may raise it.
+A replica whose files are damaged is rebuilt from the other nodes. So whoever finds damage raises `DamageError`, naming
+the file; nothing else may raise it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ UNREADABLE: Final = frozenset(
 
 
 class DamageError(StorageError):
-    """What a file holds cannot be trusted, or not be read."""
+    """A file's content cannot be trusted, or cannot be read."""
 
     default_sqlstate = "XX001"
 

@@ -26,7 +26,7 @@ Compression = Literal["none", "lz4", "zstd", "snappy"]
 
 
 class EngineClosedError(StorageError):
-    """What is read is not on this node any more: the replica was removed, or got another state, meanwhile."""
+    """The data being read is not on this node any more: the replica was removed, or got another state, meanwhile."""
 
     default_sqlstate = "40001"
 
@@ -42,7 +42,7 @@ class EngineError(StorageError):
 
 
 class Reader(Protocol):
-    """What an engine and its snapshots have in common. Spans are half-open: start <= key < end."""
+    """The reading interface of an engine and of its snapshots. Spans are half-open: start <= key < end."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value under exactly `key`."""
@@ -76,7 +76,7 @@ class Outline:
 
 
 class InTurns:
-    """An engine as a reader amid whose scans others have their turns, where a value is large."""
+    """A reader of an engine whose scans yield where a value is large."""
 
     __slots__ = ("first", "get", "pinned", "scan")
 
@@ -98,7 +98,7 @@ class Sparse:
         self.scan = engine.scan_sparse
 
     def pinned(self) -> None:
-        """Its scans show no single state."""
+        """None: this reader's scans show no single state."""
 
 
 class Snapshot(Reader, Protocol):
@@ -116,23 +116,23 @@ class Engine(Reader, Protocol):
     """The first damage that anybody met here, readers of snapshots included."""
 
     def pinned(self, *, breathes: bool = False) -> Reader | None:
-        """See `Reader`. `breathes`: others have their turns while it reads a large value."""
+        """See `Reader`. `breathes`: it yields while it reads a large value."""
         ...
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
-        """As `first`, but a value of many megabytes may be a stub (`large_values.is_stub`)."""
+        """Like `first`, but a value of many megabytes may be a stub (`large_values.is_stub`)."""
         ...
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """As `scan`, with such stubs."""
+        """Like `scan`, but a value of many megabytes may be a stub."""
         ...
 
     def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """As `scan`, but others have their turns while a large value is read."""
+        """Like `scan`, but yields while a large value is read."""
         ...
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """As `scan_stubs`, where many keys were removed. Others have their turns, and their writes may show."""
+        """Like `scan_stubs`, for spans where many keys were removed. It yields, so others' writes may show."""
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -157,7 +157,7 @@ class Engine(Reader, Protocol):
         ...
 
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
-        """As `write`, in steps of which none takes long. Others may read between them: they see the last one's work."""
+        """Write a batch in short steps. Others may read between them: they see the last one's work."""
         ...
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
@@ -184,7 +184,7 @@ class Engine(Reader, Protocol):
         ...
 
     def link(self, keys: Sequence[bytes]) -> None:
-        """As `ingest`, of the file whose pieces are the values under these keys."""
+        """Ingest the file whose pieces are the values under these keys."""
         ...
 
     def write_rate(self) -> float:
@@ -230,7 +230,7 @@ class Engine(Reader, Protocol):
         ...
 
     def statistics(self) -> dict[str, int]:
-        """Figures for metrics, by name; the names are the implementation's."""
+        """The engine's metrics, by name; the names are the implementation's."""
         ...
 
     def keep_files(self) -> None:

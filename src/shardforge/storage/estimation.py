@@ -23,7 +23,7 @@ COUNTED_MAX: Final = 4000
 _RUN: Final = 9
 """A stretch of so many pairs is read. With one more, that is two chunks of the engine's scans."""
 _WIDTH: Final = 64
-"""So many stretches are divided at each level: a million rows take a tenth of a second."""
+"""This many stretches are divided at each level: a million rows take a tenth of a second."""
 _WIDTH_MIN: Final = 4
 _PAIR_BYTES: Final = 2000
 """Where pairs are larger, the sample is smaller."""
@@ -37,13 +37,13 @@ _SUFFIX: Final = 8
 
 
 Owns = Callable[[bytes], bool] | None
-"""Which keys count, where others lie between them; None: all do."""
+"""Tells which keys count, where others lie between them; None: all do."""
 Part = tuple[Engine, bytes, bytes, Owns]
 """A span of keys in an engine."""
 
 
 class Amount(NamedTuple):
-    """What a span holds. Versions and bytes include those of deleted and changed rows."""
+    """The contents of a span, in numbers. Versions and bytes include those of deleted and changed rows."""
 
     rows: int
     versions: int

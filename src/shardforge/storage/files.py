@@ -188,7 +188,7 @@ def is_full(error: OSError) -> bool:
 
 
 def failure(error: OSError, doing: str) -> StorageError:
-    """What a client is told when a file operation fails."""
+    """The error that a client gets when a file operation fails."""
     if is_full(error):
         return StorageError(f"could not {doing}: {error.strerror}", "53100")
     return StorageError(f"could not {doing}: {error.strerror or error}", "58030")

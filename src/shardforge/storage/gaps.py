@@ -1,7 +1,7 @@
-"""Where scans found nothing but deleted rows: the next ones begin behind them.
+"""Remembers spans where scans found nothing but deleted rows, so that the next scans begin behind them.
 
-Deleted rows stay for readers of the past. The first row of a queue, whose jobs are taken from one end, lies behind all
-that were deleted there of late. A scan that passed many of them leaves its gap here.
+Deleted rows stay for readers at older timestamps. The first row of a queue, whose jobs are taken from one end, lies
+behind all that were deleted there of late. A scan that passed many of them leaves its gap here.
 
 Invariant: nobody who reads at or after a gap's timestamp sees a row in it. Whoever notes one has seen all versions
 there so far; every later row makes it smaller.
@@ -41,7 +41,7 @@ class Gaps:
     def scan(
         self, reader: Reader, start: bytes, end: bytes, timestamp: int, *, reverse: bool
     ) -> Iterator[tuple[bytes, int, bytes]]:
-        """What `mvcc.scan` gives of the shard's engine, or of a snapshot taken since `timestamp` was given.
+        """The rows that `mvcc.scan` gives of the shard's engine, or of a snapshot taken since `timestamp` was given.
 
         Others may run while it passes many versions.
         """

@@ -50,7 +50,7 @@ _CHECKSUM: Final = b"checksum = "
 
 @dataclass(frozen=True, slots=True)
 class ClusterIdentity:
-    """Which cluster the directory belongs to, and the nodes known to be in it."""
+    """The cluster that the directory belongs to, and the nodes known to be in it."""
 
     cluster_id: str
     name: str
@@ -63,7 +63,7 @@ class ClusterIdentity:
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """Which node of which cluster the directory belongs to."""
+    """The node and the cluster that the directory belongs to."""
 
     node_id: int
     cluster_id: str
@@ -74,7 +74,7 @@ class NodeIdentity:
 
 @dataclass(frozen=True, slots=True)
 class ShardMetadata:
-    """What metadata.toml says of a shard."""
+    """The content of a shard's metadata.toml."""
 
     id: int
     start: bytes
@@ -116,11 +116,11 @@ class DataDirectory:
         self._writing = RLock()
         """Held while a file and its copy change."""
         self._known: dict[Path, bytes] = {}
-        """What the files held when they were last read or written, for when both are damaged."""
+        """The content of each file when it was last read or written, in case the file and its copy are damaged."""
 
     @classmethod
     def known(cls, path: Path) -> NodeIdentity | None:
-        """Whose directory it is; None when it is nobody's yet."""
+        """The identity of the directory's node; None when it has none yet."""
         if not (path / "cluster" / "cluster.toml").exists():
             return None
         return cls(path, -1, OsFiles()).node
@@ -231,7 +231,7 @@ class DataDirectory:
 
     @property
     def identity(self) -> ClusterIdentity:
-        """What cluster.toml says."""
+        """The content of cluster.toml."""
         found = self._read(self._cluster_file)
         return ClusterIdentity(
             found["cluster_id"],
@@ -243,7 +243,7 @@ class DataDirectory:
 
     @property
     def node(self) -> NodeIdentity:
-        """Whose directory it is."""
+        """The identity of the directory's node."""
         node = self._read(self._node_file)
         name = self.identity.name
         founder = bool(node.get("founder", 1))
@@ -356,7 +356,7 @@ class DataDirectory:
         shrink(self.path / FOLDER, 0)
 
     def read_metadata(self, shard_id: int) -> ShardMetadata:
-        """What the shard's metadata.toml says.
+        """Read the shard's metadata.toml.
 
         Raises: DamageError if it cannot be read, or speaks of another shard.
         """
@@ -381,7 +381,7 @@ class DataDirectory:
     def check(self, shard_id: int) -> int:
         """Read the directory's identity, a shard's metadata.toml and their copies; how many bytes these were.
 
-        What is damaged in one place is written anew from the other. Raises DamageError when it is in both.
+        A damaged file is rewritten from its twin. Raises DamageError when it is in both.
         """
         paths = (self._cluster_file, self._node_file, self.shard(shard_id).metadata)
         return sum(self._check(path) for path in paths)
@@ -392,7 +392,7 @@ class DataDirectory:
         self._write_metadata(self.shard(metadata.id), replace(metadata, data=known.data, installing=known.installing))
 
     def restore_metadata(self, metadata: ShardMetadata, why: str) -> None:
-        """Write a metadata.toml anew that is damaged like its copy, from what other files say."""
+        """Rewrite a metadata.toml that is damaged like its copy, from what other files say."""
         self._write_metadata(self.shard(metadata.id), metadata)
         self.repaired.append(f"{why}. So was its copy. Both were made anew from the data files")
 
@@ -446,7 +446,7 @@ class DataDirectory:
             return found
 
     def _remembered(self, path: Path, error: DamageError) -> dict[str, Any]:
-        """Write a file anew that is damaged like its copy, if this process has read it before. Raises `error`."""
+        """Rewrite a file that is damaged like its copy, if this process has read it before. Raises `error`."""
         known = self._known.get(path)
         if known is None or not path.parent.exists():
             raise error from None

@@ -34,7 +34,7 @@ class MemorySnapshot:
         self._engine = engine
         self._pairs = engine.pairs
         self.undo: SortedDict = SortedDict()
-        """What writes since then replaced: key -> old value, None if it was absent."""
+        """The values that later writes replaced: key -> old value, None if it was absent."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value under exactly `key`."""
@@ -62,7 +62,7 @@ class MemorySnapshot:
             size = _SCAN_CHUNK
 
     def pinned(self) -> MemorySnapshot:
-        """Its state never changes."""
+        """The snapshot itself, as its state never changes."""
         return self
 
     def _chunk(self, start: bytes, end: bytes, *, reverse: bool, size: int) -> tuple[list[Pair], bytes | None]:
@@ -190,7 +190,7 @@ class MemoryEngine:
         return False
 
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
-        """It takes one."""
+        """Write the batch in one step."""
         self.write(batch)
         return iter(())
 
@@ -198,11 +198,11 @@ class MemoryEngine:
         """Writing a whole value copies nothing."""
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """Nothing is."""
+        """None: this engine writes nothing ahead."""
         return None
 
     def end_ahead(self, key: bytes | None) -> None:
-        """Nothing is left."""
+        """Do nothing: this engine writes nothing ahead."""
 
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span."""
@@ -252,7 +252,7 @@ class MemoryEngine:
             self._unflushed.clear()
 
     def crash(self, kept: int = 0) -> MemoryEngine:
-        """What a restart finds: the flushed state and the first `kept` unflushed batches."""
+        """The engine that a restart finds: the flushed state and the first `kept` unflushed batches."""
         pairs = dict(self._flushed)
         for batch in self._unflushed[:kept]:
             _apply(pairs, batch)
@@ -286,14 +286,14 @@ class MemoryEngine:
         return cls(pairs)
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Nothing to do: removed keys hold no space."""
+        """Do nothing: removed keys hold no space."""
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
-        """There are no files."""
+        """No spans: memory has no files."""
         return []
 
     def keep_files(self) -> None:
-        """There are none."""
+        """Do nothing: memory has no files."""
 
     def exchange(self, other: MemoryEngine) -> None:
         """Go on with the pairs of another engine, which has this one's then."""
@@ -306,7 +306,7 @@ class MemoryEngine:
             self.compacted_damage = other.compacted_damage
 
     def checks(self) -> Iterator[Check]:
-        """One for all pairs."""
+        """A single check, which covers all pairs."""
 
         def check(_: int) -> tuple[int, bool]:
             return sum(len(key) + len(value) for key, value in self.scan(b"", b"\xff")), False
@@ -323,16 +323,16 @@ class MemoryEngine:
             return int(average * len(self.pairs))
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """There are no files."""
+        """None: memory has no files to weigh."""
         return None
 
     def share_before(self, key: bytes) -> float:
-        """By the number of keys."""
+        """The share of the keys that lie before `key`."""
         with self.lock:
             return float(self.pairs.bisect_left(key) / (len(self.pairs) or 1))
 
     def statistics(self) -> dict[str, int]:
-        """Figures for metrics."""
+        """The engine's metrics."""
         return {
             "keys": len(self.pairs),
             "snapshots": len(self._snapshots),

@@ -48,7 +48,7 @@ _PAIRS_PER_KEY: Final = 4
 """How much a walk over neighbouring keys may look at: more, and a seek for each key is cheaper."""
 
 PORTION_BYTES: Final = 1 << 20
-"""So much of a scan is read before others have their turns: a row that is larger comes alone."""
+"""A scan yields after this many bytes. A row that is larger comes alone."""
 
 LOOKED_AT_ONCE: Final = 256
 """Versions that a scan passes before others run."""
@@ -56,7 +56,7 @@ PASSED_MIN: Final = 50
 """A scan that looked at fewer versions before its first row was quick enough."""
 
 KINDS: Final = (b"v", b"i", b"c", b"t", b"f")
-"""What the engine's keys begin with that belong to user keys."""
+"""The prefixes of the engine's keys that belong to user keys."""
 
 _pack_u32 = struct.Struct(">I").pack
 _pack_u64 = struct.Struct(">Q").pack
@@ -244,7 +244,7 @@ def kept_from(reader: Reader) -> Timestamp:
 
 
 def as_kept_from(data: bytes) -> Timestamp:
-    """That timestamp, from its value in the engine."""
+    """Decode the `kept_from` timestamp from its value in the engine."""
     return Timestamp(_unpack_u64(data)[0])
 
 
@@ -414,7 +414,7 @@ def _scan_backwards(
 
 
 def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:
-    """Of how many rows a reader at `timestamp` sees a version among these, and the last key that was decided.
+    """Count the rows that a reader at `timestamp` sees among these versions. Also return the last key decided.
 
     The keys are the engine's, in order; `last` is what the call for those before them gave.
     """
@@ -433,7 +433,10 @@ def versions_in(reader: Reader, start: bytes, end: bytes, after: int, until: int
 
 
 def version_portions(reader: Reader, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[Version]]:
-    """The same in portions, each of which has taken a millisecond or two to find. A portion may be empty."""
+    """The versions of a span in portions, each of which has taken a millisecond or two to find.
+
+    A portion may be empty.
+    """
     pairs = _suffixed_pairs(reader, b"v", start, end, reverse=False)
     more = True
     while more:
@@ -493,7 +496,7 @@ def is_row(engine_key: bytes) -> bool:
 
 
 def newest_pairs(pairs: Iterable[Pair], after: int, until: int, last: bytes = b"") -> list[Pair]:
-    """Of each key the pair of its newest version at or before `until`, if that is later than `after`.
+    """The pair of each key's newest version at or before `until`, if that is later than `after`.
 
     `last` is a key that was dealt with before. With `after` 0 tombstones are left out: who has nothing deletes nothing.
     """
@@ -517,7 +520,7 @@ def all_pairs(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
 
 
 def remembered_deletion(engine_key: bytes, since: int) -> Write | None:
-    """What to keep of a pair that is collected: when its key was deleted, if it is a tombstone later than `since`."""
+    """The write that remembers when a collected pair's key was deleted, if it is a tombstone later than `since`."""
     if engine_key[:1] != b"v" or engine_key[-1] & 1:
         return None
     timestamp = _TOP - _unpack_u64(engine_key[-8:])[0] >> 1

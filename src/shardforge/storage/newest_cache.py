@@ -31,13 +31,13 @@ def _size(key: bytes, entry: Entry) -> int:
 
 
 class CacheMemory:
-    """What some caches may hold together: the busy ones of them take what the others leave."""
+    """The memory that several caches share: the busy ones take what the others leave."""
 
     __slots__ = ("_caches", "_doomed", "budget", "filled")
 
     def __init__(self, capacity_bytes: int) -> None:
         self.budget = capacity_bytes // 2
-        """Of one generation."""
+        """The bytes that one generation may hold."""
         self.filled = 0
         """Bytes of the young generations."""
         self._caches: list[NewestCache] = []
@@ -119,7 +119,7 @@ class NewestCache:
             self._add(key, entry)
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """These keys have newer versions than are known here."""
+        """Drop keys that have newer versions than are known here."""
         self.writes += 1
         for key in keys:
             entry = self.young.pop(key)

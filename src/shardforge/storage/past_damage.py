@@ -21,7 +21,7 @@ EXTRA_BYTES = 4
 
 
 class Gap(NamedTuple):
-    """What could not be read: everything between two rows. None: from the beginning of a span, or up to its end."""
+    """An unreadable stretch: everything between two rows. None: from the beginning of a span, or up to its end."""
 
     start: bytes
     before: Row | None

@@ -5,7 +5,7 @@
 The marks grow with what is still to be written, and leave room for a compaction. A database that filled its disk by
 itself can therefore still delete, flush and compact. Where somebody else took the last byte, half of the reserve (the
 file `reserve`) is given back at once. The other half goes in steps to writes that cannot do without, so that a program
-which takes all free space does not get it. The reserve is made anew when there is room again.
+which takes all free space does not get it. The reserve is made again when there is room again.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def segment_size(path: Path) -> int:
 
 
 class Measure(NamedTuple):
-    """What the system says of a disk, in bytes. The reserve counts as used."""
+    """A disk's space in bytes, as the system reports it. The reserve counts as used."""
 
     free: int
     total: int
@@ -105,7 +105,7 @@ class Disk:
     def look(self, unwritten: int = 0, at_least: Pressure = Pressure.OK) -> Space:
         """How much room there is; the reserve is made, or given back, as that asks for.
 
-        `at_least`: what is known otherwise. The disk's figures do not show a quota.
+        `at_least`: what is known otherwise. The disk's counters do not show a quota.
         """
         with self._changing:
             free, total = measure(self._path.parent)
@@ -142,7 +142,7 @@ class Disk:
             self._keep(max(0, self._held() - size))
 
     def make_room(self) -> None:
-        """Before a start, which has to write: give the reserve back if there is no other room."""
+        """Give the reserve back if there is no other room. A start calls this, as it has to write."""
         free, total = measure(self._path.parent)
         if free < reserve_size(total) // 2:
             self._path.unlink(missing_ok=True)

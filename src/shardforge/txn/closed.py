@@ -1,4 +1,4 @@
-"""Closed timestamps: states of the past that no commit can change any more, for nodes that do not lead.
+"""Closed timestamps: earlier states that no commit can change any more, for nodes that do not lead.
 
 The leading node says of a timestamp that every commit at or below it is applied in each shard up to some entry. Whoever
 holds all shards and has applied these entries can answer reads at that timestamp alone, without asking anybody. It
@@ -38,7 +38,7 @@ class Closed(msgspec.Struct, frozen=True, array_like=True):
 
 
 def closed_now(last: Timestamp, participants: Iterable[Participant]) -> Closed:
-    """What the leading node can close: `last` is the newest timestamp that was given.
+    """The timestamps that the leading node can close. `last` is the newest timestamp that was given.
 
     A pending commit without a timestamp will get one above `last`; one that has it is not applied yet. Of a shard that
     is not served at this moment the pending commits are not known, though what they stand for may be applied: then
@@ -64,7 +64,7 @@ def open_until(timestamp: Timestamp, participants: Iterable[Participant]) -> Pen
 
 
 def _before_commits(participant: Participant) -> int:
-    """What is before every commit in a shard that has its timestamp and is not applied yet.
+    """A timestamp before every commit in a shard that has its timestamp and is not applied yet.
 
     An orphan may have been committed long ago, at a timestamp above its floor that is not known here.
     """
@@ -93,7 +93,7 @@ class ClosedTimestamps:
         It is late by what an offer was under way.
         """
         self.asked_us = 0
-        """The same, and certain: when this node asked for an offer."""
+        """The time at which this node asked for an offer: unlike the one above, it is certain."""
 
     def offer(self, closed: Closed, now_us: int, asked_us: int = 0) -> None:
         """The leading node closed a timestamp; `asked_us`: as an answer to a question of that moment."""

@@ -64,7 +64,7 @@ def unknown_outcome() -> TransactionError:
 LARGE = 4_000
 """Writes of a transaction whose commit lets others run between its steps."""
 STEP = 1_000
-"""So many keys one step looks at, or one command has: a few milliseconds."""
+"""One step looks at this many keys, and one command has as many: a few milliseconds of work."""
 
 
 class CommitProcess:
@@ -93,7 +93,7 @@ class CommitProcess:
         self._anchor = b""
         self._failed: Outcome | None = None
         self._full = ""
-        """Which disks were full when a shard refused: taking the intents back may make room again."""
+        """The disks that were full when a shard refused: taking the intents back may make room again."""
         self._parts: list[CommitPart] = []
         self._fits_record = True
         self._done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -176,7 +176,9 @@ class CommitProcess:
                 await yield_now()
 
     async def _withdraw_large(self) -> None:
-        """Nothing was ordered but intents: take the pending commits off, letting others run, and then the locks."""
+        """Withdraw a large commit of which only intents were ordered: take off its pending commits, yielding, and then
+        its locks.
+        """
         for part in self._parts:
             if part.commit is not None:
                 pending, commit = part.participant.pending, part.current_commit()
@@ -332,7 +334,7 @@ class CommitProcess:
                 self._prepare_next(part)
 
     def _prepare_next(self, part: CommitPart) -> None:
-        """Order the next of a shard's pieces: others' commands get their turn between them."""
+        """Order the next of a shard's pieces: others' commands can come between them."""
         writes = next(part.unsent, None)
         if writes is not None:
             transaction = self._transaction
@@ -397,7 +399,7 @@ class CommitProcess:
         self._end(outcome)
 
     async def _end_loaded(self, files: Mapping[Participant, Sequence[bytes]]) -> None:
-        """The same, once the engines have the files: readers of their keys wait until then."""
+        """End a commit with loaded files, once the engines have them. Readers of their keys wait until then."""
         for part in self._prepared_parts:
             found = files.get(part.participant)
             if found and not await link(part.participant, self._transaction.id, self._timestamp, found):
@@ -478,7 +480,9 @@ class CommitProcess:
     # ---- the end ---------------------------------------------------------------------------------
 
     def _on_stored(self) -> Callable[[], None] | None:
-        """Who is told that the leader has the decision durable: with asynchronous replication, the client."""
+        """The callback for when the leader has the decision durable: with asynchronous replication, it answers the
+        client.
+        """
         if not self._coordinator.asynchronous:
             return None
         if any(part.loaded or part.participant.replica.id == META_SHARD for part in self._parts):

@@ -35,10 +35,10 @@ logger = logging.getLogger("shardforge.commit_keys")
 
 
 class KeyRecord(msgspec.Struct, frozen=True, array_like=True):
-    """What is remembered of a transaction that was committed with a key."""
+    """The record of a transaction that was committed with a key."""
 
     tables: tuple[int, ...]
-    """What it wrote to, for telling it from another one."""
+    """The tables that it wrote to, which tell it from another one."""
 
 
 class Committed(NamedTuple):

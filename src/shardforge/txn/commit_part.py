@@ -1,4 +1,4 @@
-"""What one shard has to do with a transaction's commit (`commit`). PURE."""
+"""One shard's part in a transaction's commit (`commit`). PURE."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ class CommitPart:
         self.pieces: list[Sequence[KeyValue]] = []
         """The writes as commands take them, where they become intents."""
         self.unsent: Iterator[Sequence[KeyValue]] = iter(())
-        """Those of them that are not ordered yet."""
+        """The writes that are not ordered yet."""
         self.streamed: list[bytes] = []
         """The keys of what is intents already."""
         self.loaded: list[bytes] = []
-        """Those of rows that come in files."""
+        """The keys of rows that come in files."""
         self.places: set[bytes] = set()
-        """What they begin with."""
+        """The prefixes of the loaded keys."""
         self.lost = False
         """Whether it is the shard's next leader that links the files."""
         self.values: dict[bytes, bytes | None] | None = {}

@@ -48,7 +48,7 @@ __all__ = [
 ]
 
 _DEFINITIONS = meta_key("catalog")[:-2]
-"""What the keys of definitions, and of their names, begin with."""
+"""The prefix of the keys of definitions, and of their names."""
 
 
 class Oracle(Protocol):
@@ -68,7 +68,7 @@ class Oracle(Protocol):
         ...
 
     async def reserve(self, distance_us: int) -> Timestamp | None:
-        """One that the others come to so much later, or with `reach`."""
+        """Reserve a timestamp that the others come to `distance_us` later, or with `reach`."""
         ...
 
     def reach(self, reserved: Timestamp) -> None:
@@ -89,7 +89,7 @@ class ReadLease(Protocol):
 
 
 class CommitListener(Protocol):
-    """Who is told of commits; see `txn.feed`."""
+    """A listener for commits; see `txn.feed`."""
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
         """The keys are committed at the timestamp; told before their pending commits go."""
@@ -101,7 +101,7 @@ class CommitListener(Protocol):
 
 
 class Garbage(Protocol):
-    """Who is told what a commit made garbage; see `txn.garbage`."""
+    """A listener for the versions that a commit made garbage; see `txn.garbage`."""
 
     @property
     def kept_from(self) -> Timestamp:
@@ -113,7 +113,7 @@ class Garbage(Protocol):
         ...
 
     async def superseded_many(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """The same for a large transaction."""
+        """Note the versions that a large transaction has superseded."""
         ...
 
 
@@ -151,12 +151,12 @@ class Coordinator:
         self.committing: set[TxnId] = set()
         """Transactions whose commit is under way here: their intents are nobody else's business."""
         self.streaming: set[TxnId] = set()
-        """Those with intents that do not commit yet (`streamed`)."""
+        """The transactions with intents that do not commit yet (`streamed`)."""
         self.committing_large: set[TxnId] = set()
-        """Those of `committing` whose commit takes a while."""
+        """The transactions in `committing` whose commit takes a while."""
         self.fences = Fences()
         self.load_fences = Fences()
-        """They stop only loads, and transactions that are about to write intents before their commit."""
+        """These fences stop only loads, and transactions that are about to write intents before their commit."""
         self.active = 0
         self.answered = oracle.last
         """No client was told of a commit above it."""
@@ -233,7 +233,7 @@ class Coordinator:
     def newest_span_now(
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """So many of the newest committed rows of a span; None when they are not known without waiting."""
+        """Up to `limit` of the newest committed rows of a span; None when they are not known without waiting."""
         participant, _, high = self.router.part(start, end)
         if high < end or participant.remote is not None or not participant.replica.leader_term:
             return None
@@ -380,7 +380,7 @@ class Coordinator:
             self.finish(transaction)
 
     async def end_large(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """What follows a large commit, letting others run: garbage noted, locks released."""
+        """Finish a large commit, yielding: note its garbage, and release its locks."""
         await self._garbage.superseded_many(transaction, timestamp)
         await self._unlock(transaction)
         self.finish(transaction)

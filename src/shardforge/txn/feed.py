@@ -1,8 +1,9 @@
-"""What committed in some spans, in commit order, with resolved timestamps.
+"""A change feed: the commits in some spans, in commit order, with resolved timestamps.
 
 Commits leave only hints here, timestamp and key; the values are read from the versions in the store, which the feed
-pins from where it stands. Beyond `HINTS_MAX` hints they are dropped and the spans are scanned for versions instead,
-so a slow reader costs writers nothing and has no queue. A feed that begins in the past begins with such a scan.
+pins from where it stands. Beyond `HINTS_MAX` hints they are dropped and the spans are scanned for versions instead, so
+a slow reader costs writers nothing and has no queue. A feed that begins at an earlier timestamp begins with such a
+scan.
 
 A timestamp R is *resolved* when every commit at or below it is applied: it was given before some moment at which no
 pending commit without a timestamp was left, and all pending commits with one were above it.
@@ -105,7 +106,7 @@ class Feed:
         self._unsure = max(self._unsure, timestamp)
 
     def _forget_hints(self) -> None:
-        """What they say, scans find out: until all of them are resolved."""
+        """Drop the hints. Scans find out what they said, until all of them are resolved."""
         self._unsure = max(self._unsure, self._hinted)
         bury(self._hints)
         self._hints = []
@@ -255,7 +256,7 @@ def _keep_first(found: dict[Timestamp, list[bytes]], count: int, count_max: int)
 
 
 def _divided(hints: Sequence[Place], since: Timestamp, until: Timestamp) -> tuple[list[Place], list[Place]]:
-    """Those in (since, until], in order, and the later ones."""
+    """The hints in (since, until], in order, and the later ones."""
     due = Pile(place for place in each(hints) if since < place[0] <= until)
     return Pile(in_order(due)), [place for place in each(hints) if place[0] > until]
 
@@ -279,14 +280,14 @@ async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
 
 
 KEYS_A_TURN = 200
-"""So many keys are read twice before others run: some milliseconds."""
+"""This many keys are read twice between two yields: some milliseconds."""
 
 
 class Net(NamedTuple):
-    """What has changed between two timestamps."""
+    """The net changes between two timestamps."""
 
     keys: list[bytes]
-    """All that were written, also those that hold at the end what they held at first."""
+    """All keys that were written, also those that hold at the end what they held at first."""
     old: list[bytes]
     """Values that are gone."""
     new: list[bytes]
@@ -305,7 +306,7 @@ class NetChanges:
         owns: Callable[[bytes], bool] | None,
         since: Timestamp,
     ) -> None:
-        """As for a `Feed`."""
+        """The arguments are those of a `Feed`."""
         self.since = since
         self._coordinator = coordinator
         self._feed = Feed(coordinator, spans, owns, since)

@@ -1,4 +1,4 @@
-"""A shard of the past, on a replica that goes on applying: what is read is all there, or refused.
+"""A shard for stale reads, on a replica that goes on applying: what is read is all there, or refused.
 
 Its leader removes versions (`Collect`, `Clear`) that are of no use to readers from the replica's `kept_from` on. So a
 reader below that is refused (72000) when it opens something, and goes on with what it has open. A replica that was
@@ -139,7 +139,7 @@ class FollowedShard(Participant):
         return self._source.applied
 
     def engine_at(self, timestamp: Timestamp) -> Engine:
-        """The engine, for what a reader at `timestamp` opens in this turn. Raises 57P03, 72000."""
+        """The engine, for what a reader at `timestamp` opens before it yields. Raises 57P03, 72000."""
         if not self.current:
             raise being_replaced(self._source.id)
         if timestamp < self.kept_from:
@@ -204,7 +204,7 @@ class FollowedShard(Participant):
 
 
 class PastStore:
-    """Every shard of a node for readers of the past; the map follows its splits and merges."""
+    """Every shard of a node for stale reads; the map follows its splits and merges."""
 
     coordinator: Coordinator
 
@@ -241,7 +241,7 @@ class PastStore:
         return True
 
     def _on_reshaping(self, *_replicas: Replica) -> None:
-        """A split or a merge: what was found in one shard is another's from here on, as of every time of the past."""
+        """A split or a merge: what was found in one shard is another's from here on, at every earlier timestamp too."""
         if self._host.whole:
             self.router.replace(self._shards())
 
@@ -251,7 +251,7 @@ class PastStore:
         return sticky_of(load_rows(self._host.meta.engine).values())
 
     def metrics(self) -> dict[str, int | float | dict[ShardId, int]]:
-        """Figures for monitoring."""
+        """Metrics for monitoring."""
         return {"transactions_active": self.coordinator.active}
 
     async def end(self) -> None:

@@ -1,6 +1,6 @@
 """Reading on a node that does not serve: every shard as of the newest closed timestamp that its replicas have applied.
 
-A store of the past that moves on. A transaction draws the closed timestamp of the moment, as it would draw one of the
+The store's timestamp moves on. A transaction draws the closed timestamp of the moment, as it would draw one of the
 oracle's where commits are decided; nothing is asked of another node, and nothing is written. (`txn.standby` stands
 still, while nobody leads.)
 

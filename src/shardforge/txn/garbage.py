@@ -54,7 +54,7 @@ SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
 SWEEP_DELAY_SECONDS = 60.0
 SWEEP_HURRY_SECONDS = 6.0
-"""The same while a disk is nearly full: a little longer than the last few seconds are kept."""
+"""The interval between sweeps while a disk is nearly full: a little longer than the last few seconds are kept."""
 
 
 logger = logging.getLogger("shardforge.garbage")
@@ -98,7 +98,7 @@ class GarbageCollector:
         self._unsorted: list[deque[_Superseded]] = []
         """Queues of shards that were split or merged. They may have millions of entries, so `collect` sorts a few."""
         self._stones: deque[tuple[Timestamp, _Superseded]] = deque()
-        """What was put off, and until when."""
+        """The versions whose collection was put off, and until when."""
         self._unswept: dict[ShardId, Timestamp] = {}
         """Shards that need a look at all versions, and from when on: remote ones with deleted rows, or for stones."""
         self.spared: set[ShardId] = set()
@@ -135,7 +135,7 @@ class GarbageCollector:
         self._note(transaction.writes.values.items(), transaction.locks, timestamp)
 
     async def superseded_many(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """The same for a large transaction, letting others run."""
+        """Note the versions that a large transaction has superseded, yielding meanwhile."""
         writes = transaction.written()
         while part := list(islice(writes, WRITES_A_TURN)):
             self._note(part, transaction.locks, timestamp)
@@ -308,4 +308,4 @@ class GarbageCollector:
 
 
 def _ignore(_: Outcome) -> None:
-    """What a lost Collect names is found again by the next sweep."""
+    """Ignore a Collect's outcome: the next sweep finds again what a lost one names."""

@@ -1,4 +1,4 @@
-"""What was committed between two timestamps, as pairs of the engines, over all shards: what backups are made of.
+"""Reads the commits between two timestamps as pairs of the engines, over all shards. Backups are made of these.
 
     hold versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
 

@@ -1,4 +1,6 @@
-"""What backups ask of the garbage collector. Each hold is a row of the meta shard, so it outlives the leading node.
+"""Backups keep versions from the garbage collector by holds.
+
+Each hold is a row of the meta shard, so it outlives the leading node.
 
     s hold <name>    since when something is kept, until when, and what
 
@@ -38,11 +40,11 @@ log = logging.getLogger("shardforge.garbage")
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True):
-    """What is kept, and until when."""
+    """A hold says which versions are kept, and until when."""
 
     timestamp: Timestamp
     expires_us: int
-    """By the wall clock of the leading node."""
+    """The hold's end, by the wall clock of the leading node."""
     versions: bool
     """All versions; else only which rows were deleted."""
 

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 async def transact(coordinator: Coordinator, work: Callable[[Transaction], Awaitable[T]]) -> T:
-    """What `work` returns, once what it writes is committed. Raises DatabaseError: nothing is written."""
+    """Run `work`, commit its writes, and return its result. Raises DatabaseError: nothing is written."""
     transaction = coordinator.begin(Isolation.READ_COMMITTED)
     try:
         found = await work(transaction)

@@ -1,8 +1,8 @@
 """Row locks of one shard's leader: PostgreSQL's four strengths, re-entrant, upgradable.
 
-The table answers at once (`acquire`) or queues a request (`enqueue`) whose `on_grant` is called when its
-turn comes; whoever waits makes the future. It knows nothing of time, deadlock or durability: timeouts are
-`cancel`, cycles are `deadlock`, and a lost leader loses the table (commit re-validates, rule R4).
+The table answers at once (`acquire`) or queues a request (`enqueue`) whose `on_grant` is called when it is granted;
+whoever waits makes the future. It knows nothing of time, deadlock or durability: timeouts are `cancel`, cycles are
+`deadlock`, and a lost leader loses the table (commit re-validates, rule R4).
 
 Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a
 conflicting waiter before it. A holder asking for more goes to the head of the queue: everything behind it
@@ -31,7 +31,9 @@ class LockStrength(enum.IntEnum):
     SHARE = 1
     NO_KEY_UPDATE = 2
     FOR_UPDATE = 3
-    """It conflicts as UPDATE does, but its holder has not deleted the row: an INSERT of the same key need not wait."""
+    """This strength conflicts as UPDATE does, but its holder has not deleted the row: an INSERT of the same key need
+    not wait.
+    """
     UPDATE = 4
 
 
@@ -91,7 +93,8 @@ class LockTable:
         self._in_turn = in_turn
         self._rows: KeyTable[Hold | _Row] = KeyTable()
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
-        """Who took the last free row: a transaction that locks many keeps one `Hold` for all of them."""
+        """The hold on the last free row that was taken: a transaction that locks many keeps one `Hold` for all of them.
+        """
         self.waiting = 0
 
     def __len__(self) -> int:
@@ -209,7 +212,7 @@ class LockTable:
                 yield key, row[0], row[1], True
 
     def blockers(self, waiter: Waiter, *, every: bool = True) -> Iterator[TxnId]:
-        """Those the waiter waits for: conflicting holders, and conflicting waiters before it.
+        """The transactions that the waiter waits for: conflicting holders, and conflicting waiters before it.
 
         Unless `every` one is wanted, it leaves out waiters through whom a search for deadlocks finds nobody new.
         """

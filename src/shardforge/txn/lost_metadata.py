@@ -1,4 +1,4 @@
-"""metadata.toml of a lone node's shards, made anew where the file and its copy are damaged.
+"""Rebuilds the metadata.toml of a lone node's shards where the file and its copy are damaged.
 
 Everything in it is told in a second place: the engine's folder by the folder itself, the shard's span by its engine
 once it was split or merged, else by the shard map in the meta shard, else by how the first shards divide the keys. A

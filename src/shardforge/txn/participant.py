@@ -54,11 +54,11 @@ PLACE_BYTES: Final = 11
 
 DRAIN_SECONDS: Final = 0.25
 REPLACED_SECONDS: Final = 10.0
-"""How long a reader of damaged files waits until these are made anew, or another node leads the shard."""
+"""How long a reader of damaged files waits until these are rebuilt, or another node leads the shard."""
 
 
 class LedReplica(Protocol):
-    """What transactions need of a shard's replica; see `shard.replica`, and `shard.remote.replica`."""
+    """The view that transactions have of a shard's replica; see `shard.replica`, and `shard.remote.replica`."""
 
     cache: NewestCache
     descriptor: ShardDescriptor
@@ -88,7 +88,7 @@ class LedReplica(Protocol):
 
     @property
     def lead(self) -> NodeId | None:
-        """Who leads, as far as this replica knows."""
+        """The shard's leader, as far as this replica knows."""
         ...
 
     @property
@@ -179,7 +179,7 @@ class Participant:
         self.streams: set[TxnId] = set()
         """Transactions with intents here that do not commit yet (`streamed`)."""
         self._waiters: list[asyncio.Future[None]] = []
-        """Those who wait for what damaged files have lost."""
+        """The readers who wait for what damaged files have lost."""
         self._engine: Engine | None = replica.engine if self.local else None
         self._outline = None if self._engine is None else Outline(self._engine)
         self._cache = replica.cache
@@ -408,7 +408,7 @@ class Participant:
     # ---- wherever the shard is led ---------------------------------------------------------------
 
     async def newest_of(self, key: bytes) -> Entry:
-        """As `newest`."""
+        """Like `newest`, wherever the shard is led."""
         if self.remote is not None:
             return await self.remote.newest(key)
         with suppress(LargeRowError):
@@ -416,11 +416,11 @@ class Participant:
         return await self.read_slowly(key, INFINITY)
 
     async def _changed_at_of(self, key: bytes) -> int:
-        """As `changed_at`."""
+        """Like `changed_at`, wherever the shard is led."""
         return self.changed_at(key) if self.remote is None else (await self.remote.newest(key))[0]
 
     async def read(self, key: bytes, timestamp: Timestamp) -> bytes | None:
-        """As `read_now`."""
+        """Like `read_now`, but it may wait."""
         if self.remote is None:
             with suppress(LargeRowError):
                 return self.read_now(key, timestamp)
@@ -477,20 +477,20 @@ class Participant:
         return self.key_committing(key, txn, since, until) or since < self.changed_at(key)
 
     def span_committing(self, start: bytes, end: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
-        """As `key_committing` for every key of [start, end), absent ones included."""
+        """Like `key_committing`, for every key of [start, end), absent ones included."""
         return any(
             commit.txn != txn and _may_fall_in(commit, since, until) and commit.touches(start, end)
             for commit in self.pending.commits.values()
         )
 
     async def key_changed_remotely(self, key: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
-        """As `key_changed`, wherever the shard is led: pending commits set while it waits have later timestamps."""
+        """Like `key_changed`, wherever the shard is led: pending commits set while it waits have later timestamps."""
         if self.key_committing(key, txn, since, until):
             return True
         return since < await self._changed_at_of(key)
 
     async def span_changed(self, start: bytes, end: bytes, txn: TxnId, since: Timestamp, until: Timestamp) -> bool:
-        """The same for every key of [start, end), absent ones included."""
+        """Like `key_changed`, for every key of [start, end), absent ones included."""
         if self.span_committing(start, end, txn, since, until):
             return True
         if self.remote is not None:

@@ -22,13 +22,13 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True):
     """A state that has all that clients were told of when it was asked for."""
 
     timestamp: Timestamp
-    """What to read at; 0: there is no such state."""
+    """The timestamp to read at; 0: there is no such state."""
     applied: dict[ShardId, int]
     """The last entries that have to be applied."""
     term: int = 0
-    """Which leadership's catalog the position is about."""
+    """The leader term whose catalog the position is about."""
     position: int = 0
-    """Of the catalog that defines the tables of this state."""
+    """The position of the catalog that defines the tables of this state."""
 
 
 NONE: Final = ReadIndex(Timestamp(0), {})

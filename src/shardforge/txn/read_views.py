@@ -1,4 +1,4 @@
-"""What a cursor sees: the rows as they were when it was opened, whatever its transaction reads and writes meanwhile."""
+"""A cursor's view: the rows as they were when it was opened, whatever its transaction reads and writes meanwhile."""
 
 from __future__ import annotations
 

@@ -126,7 +126,7 @@ async def read_settled(router: Router[Participant], key: bytes, timestamp: Times
 
 
 async def committed_by(participant: Participant, commit: PendingCommit, key: bytes) -> Entry | None:
-    """What a committed transaction wrote that is not applied yet; None when the engine's versions include it by now."""
+    """A committed transaction's write that is not applied yet; None when the engine's versions include it by now."""
     if commit.values is not None:
         return commit.timestamp, commit.values[key]
     intent = await participant.intent(key)
@@ -348,7 +348,7 @@ def _merge(
     *,
     reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Both sources in order; where both have a key the overlay wins, and None hides it."""
+    """Merge both sources in order. Where both have a key the overlay wins, and None hides it."""
     row = next(rows, None)
     for key, value in each(overlay):  # all of them may hide rows, so that nothing is yielded
         while row is not None and (row[0] > key if reverse else row[0] < key):

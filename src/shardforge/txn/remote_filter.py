@@ -1,4 +1,4 @@
-"""What the reader of a scan will throw away, told to remote shards so that they need not send it.
+"""A remote filter tells remote shards which rows a scan will throw away, so that they need not send them.
 
 A transaction does not know what a row is: to it a remote filter is bytes, which a node with a replica understands. What
 does not pass may be left out of a scan, and need not be: shards that are led here, own writes and what is committed but

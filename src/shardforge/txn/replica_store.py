@@ -32,7 +32,7 @@ class ReplicaTransaction(Transaction):
     def newest_span_now(
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """So many of the rows of a span that it sees; None where its transaction has written any of them."""
+        """Up to `limit` rows of a span that it sees; None where its transaction has written any of them."""
         if self.writes.touches(start, end):
             return None
         shard, _, high = self._coordinator.router.part(start, end)
@@ -52,7 +52,7 @@ class ReplicaStore(PastStore):
         self.coordinator = StandbyCoordinator(node, self.router, oracle, Snapshots(), NoGarbage(), NoLease())
 
     def begin(self, timestamp: Timestamp, own: WriteBuffer | None) -> Transaction:
-        """For one statement that reads at `timestamp`, and what its transaction has written itself."""
+        """Begin a transaction for one statement that reads at `timestamp`, and sees its transaction's own writes."""
         transaction = ReplicaTransaction(self.coordinator, TxnId(0), Isolation.REPEATABLE_READ, read_only=True)
         transaction.snapshot = timestamp
         if own is not None:

@@ -23,7 +23,7 @@ KEYS_A_STEP = 125
 BYTES_A_STEP = 2 << 20
 """A step has fewer keys where their values are large."""
 KEYS_A_LOOK = 5_000
-"""So many are looked up among the pending commits before others run."""
+"""This many keys are looked up among the pending commits between two yields."""
 
 
 class Resolution:
@@ -66,7 +66,7 @@ class Resolution:
         self._ordered: frozenset[bytes] = frozenset()
         """The keys of the step that is under way."""
         self._early: set[bytes] = set()
-        """Those that were ordered before their turn: others may have intents on them by now."""
+        """The keys that were ordered early: others may have intents on them by now."""
         self._under_way = 0
         self._failed = False
 

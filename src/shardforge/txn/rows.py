@@ -21,7 +21,7 @@ class Isolation(enum.Enum):
 
 
 class WaitPolicy(enum.Enum):
-    """What to do about a row that another transaction has locked."""
+    """The way to treat a row that another transaction has locked."""
 
     BLOCK = "wait"
     ERROR = "nowait"
@@ -31,7 +31,7 @@ class WaitPolicy(enum.Enum):
     NEW = "new"
     """The key is for a new row. A row that has it is given also where REPEATABLE READ does not see it."""
     EXISTING = "existing"
-    """As BLOCK, but a key without a row is neither locked nor waited for."""
+    """Like BLOCK, but a key without a row is neither locked nor waited for."""
 
 
 class Locked:
@@ -48,7 +48,7 @@ class Locked:
 
 
 class HeldLock(NamedTuple):
-    """What the transaction remembers of a lock it holds."""
+    """A transaction's record of a lock that it holds."""
 
     strength: LockStrength
     version: Timestamp

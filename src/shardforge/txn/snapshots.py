@@ -1,4 +1,4 @@
-"""Which timestamps are still being read at: what collection of old versions must respect.
+"""Tracks the timestamps that are still being read at, which the collection of old versions must respect.
 
 A pin is counted, so that a transaction and its open scans may hold the same one.
 PURE.

@@ -74,7 +74,7 @@ async def scan_spans(
                     yield chunk
                 continue
             start, end = left.popleft()
-            written = transaction.writes.touches(start, end)  # it may breathe, so it comes before any look at shards
+            written = transaction.writes.touches(start, end)  # it may yield, so it comes before any look at shards
             parts = coordinator.router.shards_of(start, end)
             participant = parts[0][0]
             simple = len(parts) == 1 and transaction.reads is None and transaction.streamed is None
@@ -186,7 +186,7 @@ def far_run(
     found: Participant | None = None
     count = 0
     for start, end in spans:
-        if transaction.writes.touches(start, end):  # only the first call may breathe
+        if transaction.writes.touches(start, end):  # only the first call may yield
             break
         participant, _, high = coordinator.router.part(start, end)
         if participant.remote is None or not participant.term or participant.pending.commits:
@@ -324,7 +324,7 @@ def _place(writes: Sequence[KeyValue], key: bytes) -> int:
 
 
 def _with_few(writes: Sequence[KeyValue], start: bytes, end: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
-    """The first part of a span (the last one in reverse) with no more writes than one turn can take."""
+    """The first part of a span (the last one in reverse) with no more writes than one time slice can take."""
     if len(writes) > INTENTS_MAX:
         first, behind = _place(writes, start), _place(writes, end)
         if behind - first > INTENTS_MAX:

@@ -1,4 +1,4 @@
-"""Reading the past on a node that nobody leads: every shard as of one closed timestamp, and nothing is written.
+"""Stale reads on a node that nobody leads: every shard as of one closed timestamp, and nothing is written.
 
 It has the face of a `Store`, so the layers above need not know: transactions are read only, all of them at that
 timestamp, and no lease is asked, because the timestamp says how old the answers are.
@@ -32,55 +32,55 @@ class FixedOracle:
         return self.last
 
     async def reserve(self, distance_us: int) -> Timestamp | None:
-        """Nobody commits."""
+        """Fail: stale reads commit nothing."""
         raise AssertionError("who reads the past commits nothing")
 
     def reach(self, reserved: Timestamp) -> None:
-        """Nobody commits."""
+        """Fail: stale reads commit nothing."""
         raise AssertionError("who reads the past commits nothing")
 
 
 class NoLease:
-    """Nothing is promised, so nothing is asked."""
+    """The lease of stale reads, which promises nothing and so checks nothing."""
 
     def held(self) -> bool:
-        """Reads of the past may begin at any time."""
+        """Stale reads may begin at any time."""
         return True
 
     async def wait(self) -> None:
-        """Reads of the past wait for nobody."""
+        """Stale reads wait for nobody."""
 
 
 class NoGarbage:
-    """Nothing is superseded."""
+    """The garbage listener of a store in which no version is superseded."""
 
     kept_from = INFINITY
-    """Only the one timestamp is read at."""
+    """No versions need to be kept: only one timestamp is read at."""
 
     def superseded(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """Nobody commits."""
+        """Fail: a standby commits nothing."""
         raise AssertionError("a standby commits nothing")
 
     async def superseded_many(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """Nobody commits."""
+        """Fail: a standby commits nothing."""
         raise AssertionError("a standby commits nothing")
 
 
 class StandbyCoordinator(Coordinator):
-    """Transactions that read one state of the past."""
+    """Transactions that read one earlier state."""
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """A new transaction, read only whatever was asked for."""
         return super().begin(isolation, read_only=True)
 
     def newest_now(self, key: bytes) -> Entry | None:
-        """Nothing is known to be the newest."""
+        """None: no version is known to be the newest."""
         return None
 
     def newest_span_now(
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """Nothing is known to be the newest."""
+        """None: no version is known to be the newest."""
         return None
 
     async def read_latest(self, key: bytes) -> bytes | None:

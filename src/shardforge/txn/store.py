@@ -447,7 +447,7 @@ class Store:
 
 
 def replica_options(config: Config) -> ReplicaOptions:
-    """What the configuration says about each of a node's replicas."""
+    """The settings of each of a node's replicas, from the configuration."""
     raft = config.raft
     return ReplicaOptions(
         raft.snapshot_interval_entries,

@@ -7,10 +7,9 @@ restart, begins above the window that it finds, so no safety rests on a clock.
 A commit that takes a while may have its number beforehand: one that the others have yet to come to, or skip to when the
 commit is done (`reserve`, `reach`). Who reads meanwhile reads below it, and has nothing to wait for.
 
-Numbers follow the wall clock in microseconds where it allows: a version's age is then its timestamp, which
-is all that retention needs. The clock only ever pushes them up. No number is below the clock, or a read of the past
-would see what was committed later.
-PURE (time is an argument); `OracleService` in `oracle` makes windows durable.
+Numbers follow the wall clock in microseconds where it allows: a version's age is then its timestamp, which is all that
+retention needs. The clock only ever pushes them up. No number is below the clock, or a stale read would see what was
+committed later. PURE (time is an argument); `OracleService` in `oracle` makes windows durable.
 """
 
 from __future__ import annotations

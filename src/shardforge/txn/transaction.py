@@ -97,10 +97,10 @@ class Transaction:
         self.writes_temporary = False
         """Whether it writes although it is read-only: its session has seen to it that the tables are temporary."""
         self.passes_gap: Callable[[Gap], None] | None = None
-        """Who is told of what is missing, where it reads past damaged files."""
+        """The callback for missing rows, where the transaction reads past damaged files."""
         self.lock_timeout_ms = 0
         self.as_of = Timestamp(0)
-        """The past timestamp that is read at; 0: the present."""
+        """The earlier timestamp that is read at; 0: the present."""
         self.snapshot = Timestamp(0)
         """The read timestamp; 0 until the next read draws one."""
         self.keeps_snapshot = False
@@ -113,10 +113,10 @@ class Transaction:
         """The latest read timestamp so far (rule R1)."""
         self.writes = WriteBuffer(coordinator.memory)
         self.streamed: Streamed | None = None
-        """What it wrote before that, once it is large."""
+        """The writes that the transaction has streamed to its shards, once it is large."""
         self.locks: KeyTable[HeldLock] = KeyTable()
         self.unlocking: asyncio.Task[None] | None = None
-        """What releases its locks after its end, where they are many."""
+        """The task that releases its locks after its end, where they are many."""
         self._last: HeldLock | None = None
         self.reads = ReadSet() if isolation is Isolation.SERIALIZABLE and not read_only else None
         self.undecided = False
@@ -124,7 +124,7 @@ class Transaction:
         self.committed = False
         """Whether its commit is known to have happened."""
         self.number = 0
-        """By which a client's node may ask for its outcome; 0: none does."""
+        """The number by which a gateway may ask for its outcome; 0: none does."""
         self.on_end: Callable[[bool], None] | None = None
         """Called once with whether it is committed, when a commit that nobody waits for any more is decided."""
         self._savepoints: list[tuple[int, int]] = []
@@ -229,7 +229,7 @@ class Transaction:
         return await read_settled(router, key, timestamp)
 
     def newest_now(self, key: bytes) -> Entry | None:
-        """What a statement of READ COMMITTED sees that reads nothing but `key`; None when it takes `get`.
+        """The row that a READ COMMITTED statement sees if it reads nothing but `key`; None when it takes `get`.
 
         Its snapshot is this moment, in which the newest committed version is the one to be seen: none is drawn.
         """
@@ -243,7 +243,7 @@ class Transaction:
     def newest_span_now(
         self, start: bytes, end: bytes, limit: int, *, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """The same of so many rows of a span; None also where it has written any of them."""
+        """Like `newest_now`, for up to `limit` rows of a span; None also where it has written any of them."""
         if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self.stays:
             return None
         if self.writes.touches(start, end):
@@ -457,7 +457,7 @@ class Transaction:
         try:
             await self._coordinator.waits.wait(table, key, self.id, strength, self.lock_timeout_ms)
         except BaseException:
-            # Granted in the same turn in which the wait was given up: nobody else would release it.
+            # Granted in the same loop step in which the wait was given up: nobody else would release it.
             if before is None:
                 table.release(key, self.id)
             else:

@@ -31,9 +31,9 @@ class LockWaits:
         self._waits: dict[TxnId, _Wait] = {}
         self.deadlocks = 0
         self.of_tables: Callable[[TxnId], Iterable[TxnId]] = lambda txn: ()
-        """Whom a transaction waits for at other locks than these; those waits have their own registry."""
+        """Gives a transaction's blockers at other locks than these; those waits have their own registry."""
         self.sessions: dict[TxnId, Callable[[], TxnId | None]] = {}
-        """By number, the transaction that is under way in a session that holds locks, or waits for one."""
+        """The running transaction of each session that holds or awaits a lock, by the session's number."""
 
     def __len__(self) -> int:
         """How many transactions wait."""
@@ -87,7 +87,10 @@ class LockWaits:
                 return
 
     def blockers(self, txn: TxnId, *, every: bool = False) -> Iterator[TxnId]:
-        """Whom the transaction waits for here; a session for its transaction. `every`: see `LockTable.blockers`."""
+        """The transactions that this one waits for here; a session waits for its transaction.
+
+        `every`: see `LockTable.blockers`.
+        """
         if txn < 0:
             current = self.sessions[txn]()
             return iter(() if current is None else (current,))

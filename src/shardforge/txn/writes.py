@@ -1,4 +1,4 @@
-"""What transactions will write, in the memory of the node that runs them, all of which have a limit together.
+"""Buffers the writes of transactions in the memory of the node that runs them. All buffers share one limit.
 
 What a large transaction has written leaves it before the commit (`streamed`); a place for each key stays.
 PURE.
@@ -26,7 +26,7 @@ STREAM_SIZE: Final = 32 << 20
 FREE_BYTES: Final = 1 << 16
 """A transaction takes so much without asking."""
 GRANT_BYTES: Final = 1 << 20
-"""So much it takes at a time, beyond what it needs."""
+"""A buffer takes this much memory at a time, beyond what it needs."""
 
 
 Before: TypeAlias = tuple[bool | None, bytes | None]
@@ -83,11 +83,12 @@ class WriteBuffer:
         self.changes = 0
         """How often they have changed."""
         self.hidden: KeyTable[Before] | None = None
-        """What the statement that runs now does not see of the writes, as it had begun before: what was there then."""
+        """The earlier values of the keys whose writes the running statement does not see, as it had begun before them.
+        """
         self._around: list[KeyTable[Before]] = []
-        """The same of the statements around it, whose functions it is a part of."""
+        """The hidden writes of the statements around it, whose functions it is a part of."""
         self._views: list[KeyTable[Before]] = []
-        """The same of the open cursors."""
+        """The hidden writes of the open cursors."""
         self._memory = memory
         self._size = 0
         self._largest = 0
@@ -163,7 +164,7 @@ class WriteBuffer:
         return self._size - self._kept - self._largest > self._memory.stream_size and self._undo is None
 
     def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
-        """These writes are kept here no more; of the `new` keys none was an intent before."""
+        """Drop writes that have become intents. None of the `new` keys was an intent before."""
         self._forget_order()
         for some in parts(writes):
             for key, _ in some:
@@ -229,7 +230,7 @@ class WriteBuffer:
     # ---- what statements see ---------------------------------------------------------------------
 
     def seen(self, key: bytes) -> Before:
-        """What the statement that runs now sees of the writes to `key`."""
+        """The write to `key` that the running statement sees."""
         hidden = self.hidden
         if hidden and key in hidden:
             return hidden[key]
@@ -261,11 +262,11 @@ class WriteBuffer:
         return view
 
     def close_view(self, view: KeyTable[Before]) -> None:
-        """Nobody reads by the table any more."""
+        """Forget a view that nobody reads by any more."""
         self._views = [other for other in self._views if other is not view]
 
     def hide(self) -> None:
-        """What is written from now on is not for the statement that runs now, but for those of its functions."""
+        """Hide later writes from the running statement. The statements of its functions see them."""
         if self.hidden is None:
             self.hidden = KeyTable()
 

@@ -13,7 +13,7 @@ from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.options import files_of
 
 _CACHE_BYTES: Final = 8 << 20
-"""What is read once needs none, but for the files' indexes."""
+"""Data that is read once needs no cache, except for the files' indexes."""
 _WRITE_BYTES: Final = 1 << 20
 
 
@@ -31,7 +31,7 @@ class Copy(NamedTuple):
 
     engine: Engine
     files: list[CopiedFile] | None
-    """Those that together hold all pairs as they are; None: only the engine knows."""
+    """The files that together hold all pairs as they are; None: only the engine knows."""
 
 
 def open_copy(path: Path) -> Copy:

@@ -7,15 +7,14 @@ Traps of rocksdict 0.3.29, held by tests. Its item iterators end silently at a d
 one ends by itself, rather than at a key past the span, a plain iterator is asked for its status before
 "no more" is believed. Its snapshots' iterators show later writes: so a snapshot is an open iterator.
 
-Measured (100-byte values, one core): get 2.4 us in the memtable and 4 us in an SST, snapshot 0.4 us, scan 2
-million pairs/s in chunks, a four-key batch 3.9 us; multi-get saves at most 1 us a key over single gets. `first`, over
-500,000 keys, 9.4 us with an iterator of its own and 5.0 with one that is kept: from one write to the next, as it shows
-a state of the past, and not for long after a flush, as it pins memory.
-Iterators are told where their span ends: otherwise one that finds nothing there walks on through whatever
-was deleted behind it (a dropped table of 2,000 rows: 1.7 ms instead of 2.4 us, at each look for a new key).
-Not backwards: this rocksdict takes a lower bound for an upper one. A kept iterator cannot be told; it gives up after a
-few removed keys. It does not count those under a removed span, which it walks through where they are in the
-same memtable: so none is used between `delete_span` and the end of a flush.
+Measured (100-byte values, one core): get 2.4 us in the memtable and 4 us in an SST, snapshot 0.4 us, scan 2 million
+pairs/s in chunks, a four-key batch 3.9 us; multi-get saves at most 1 us a key over single gets. `first`, over 500,000
+keys, 9.4 us with an iterator of its own and 5.0 with one that is kept: from one write to the next, as it shows an
+earlier state, and not for long after a flush, as it pins memory. Iterators are told where their span ends: otherwise
+one that finds nothing there walks on through whatever was deleted behind it (a dropped table of 2,000 rows: 1.7 ms
+instead of 2.4 us, at each look for a new key). Not backwards: this rocksdict takes a lower bound for an upper one. A
+kept iterator cannot be told; it gives up after a few removed keys. It does not count those under a removed span, which
+it walks through where they are in the same memtable: so none is used between `delete_span` and the end of a flush.
 """
 
 from __future__ import annotations
@@ -116,7 +115,7 @@ class RocksEngine:
         """The first damage that anybody met here."""
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
-        if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # else RocksDB begins anew, and deletes them
+        if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # else RocksDB starts empty, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
         try:
             self._anchor = new_anchor(path)
@@ -152,7 +151,7 @@ class RocksEngine:
                 raise
 
     def _failure(self, error: Exception, doing: str, database: Any = None) -> StorageError:
-        """What to raise. `database`: the one that failed, where another may have taken its place since."""
+        """The error to raise. `database`: the one that failed, where another may have taken its place since."""
         found = failure(error, doing)
         replaced = database is not None and database is not self._database
         if replaced and isinstance(found, EngineClosedError):
@@ -181,7 +180,7 @@ class RocksEngine:
         return self.snapshot(breathes=False).first(start, end) if large else found
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
-        """As `first`, but with the stub of a large value."""
+        """Like `first`, but with the stub of a large value."""
         if self._cleared != self._flushed:
             return self._first_until(start, end)
         cursors = self._cursors
@@ -255,13 +254,13 @@ class RocksEngine:
         return bool(self._large) or (start < PIECES_END and end > PIECES)
 
     def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """As `scan`, but others have their turns while a large value is read."""
+        """Like `scan`, but yields while a large value is read."""
         return (self.snapshot().scan if self._may_have_stubs(start, end) else self.scan_stubs)(
             start, end, reverse=reverse
         )
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """As `scan`, but with the stubs of large values."""
+        """Like `scan`, but with the stubs of large values."""
         database = self._database
         try:
             if reverse:
@@ -317,7 +316,7 @@ class RocksEngine:
         return bool(self._large)
 
     def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
-        """As `write`, with a step for each piece of a large value, and one before the last."""
+        """Like `write`, with a step for each piece of a large value, and one before the last."""
         if not any(key.startswith(PIECES) for key, _ in batch):
             return self._steps(batch)
         return self._steps_with_pieces(batch)
@@ -441,7 +440,7 @@ class RocksEngine:
         return waits.write_rate(self._database)
 
     def memtable_bytes(self) -> int:
-        """What a flush begun now would write."""
+        """The bytes that a flush begun now would write."""
         return 0 if self._get is _closed_get else self._figure("rocksdb.cur-size-active-mem-table")
 
     @property
@@ -461,7 +460,10 @@ class RocksEngine:
         waits.begin_flush(self._database)
 
     def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
-        """The state now. Without `breathes`: for who relies on it that nothing happens while it reads."""
+        """The present state.
+
+        Without `breathes` it never yields, for callers who need that nothing happens meanwhile.
+        """
         pieces = self._pieces.reader  # before the state: no file of that is removed from now on
         return RocksSnapshot(self.iterator(), self, self._database, pieces, breathes=breathes)
 

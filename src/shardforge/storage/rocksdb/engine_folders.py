@@ -23,7 +23,7 @@ from shardforge.storage.files import Files
 
 DATA: Final = "data"
 _READY: Final = "data.ready"
-"""In format 1: a snapshot that was about to replace `data`."""
+"""Format 1's name for a snapshot that was about to replace `data`."""
 _ANCHOR: Final = "open"
 _DETOUR: Final = re.compile(rf"/{_ANCHOR}\.\d+/\.\.")
 

@@ -1,4 +1,4 @@
-"""What rocksdict raises, as this project's errors."""
+"""Translates rocksdict's exceptions into this project's errors."""
 
 from __future__ import annotations
 

@@ -5,11 +5,10 @@
     \\xff \\x01 <key> <checksum> <number>  a piece
     \\xff \\x02 <key>                      nothing: pieces were written ahead, and may never get a stub
 
-rocksdict holds the interpreter while it copies a value or reads its block from a file, which takes 60 to 200 ms for
-50 MB. A piece takes less than a millisecond, and others have their turns between two.
-Pieces may be written ahead, while a value comes through the log in fragments. Their checksum is 0: it only names them.
-Invariant: a stub is written after its pieces, and in the batch that removes it they go too. So every state of the
-engine that has a stub has its pieces.
+rocksdict holds the interpreter while it copies a value or reads its block from a file, which takes 60 to 200 ms for 50
+MB. A piece takes less than a millisecond, and the caller yields between two. Pieces may be written ahead, while a value
+comes through the log in fragments. Their checksum is 0: it only names them. Invariant: a stub is written after its
+pieces, and in the batch that removes it they go too. So every state of the engine that has a stub has its pieces.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ _NAME: Final = struct.Struct(">II")
 
 
 class Stub(NamedTuple):
-    """What stands in a large value's place."""
+    """The stand-in for a large value."""
 
     checksum: int
     size: int
@@ -134,7 +133,7 @@ class LargeValues:
         """
         self._whole = whole
         self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
-        """What has been written ahead for a key; None where pieces may be missing."""
+        """The value that has been written ahead for a key; None where pieces may be missing."""
         self._stubs: dict[bytes, Stub] = {}
         for key, value in found:
             stub = stub_of(value)

@@ -16,7 +16,10 @@ OPEN_FILES_MAX: Final = 256
 _BACKGROUND_JOBS_MAX: Final = 2
 _INFO_LOGS_KEPT: Final = 2
 _MEMTABLES_MAX: Final = 4
-"""So many may wait for their flush before RocksDB stops all writers. More take no more memory: that is shared."""
+"""This many memtables may wait for their flush before RocksDB stops all writers.
+
+More take no more memory: that is shared.
+"""
 _ARENA_BLOCK_SIZE: Final = 64 << 10
 """A shard of a few rows takes this much of the shared memory, where RocksDB's default is 1 MB."""
 _REMOVED_WINDOW: Final = 50_000
@@ -41,7 +44,7 @@ PROPERTIES: Final = {
     "background_errors": "rocksdb.background-errors",
     "snapshots": "rocksdb.num-snapshots",
 }
-"""RocksDB's figures that are metrics, by the names that these have."""
+"""The RocksDB properties that are metrics, by the metrics' names."""
 
 
 def _compression(name: Compression) -> Any:

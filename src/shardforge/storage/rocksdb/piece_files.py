@@ -93,7 +93,7 @@ class PieceFiles:
         self._writing: set[int] = set()
         """The files with a piece whose stub is not written yet."""
         self._next: dict[bytes, tuple[int, int]] = {}
-        """By the key that a file's next piece will have: the file, and its size."""
+        """The path and size of each file, by the key that its next piece will have."""
         self._given_up: list[tuple[weakref.ref[PieceReader], set[int]]] = []
 
     def kept(self, key: bytes, data: bytes) -> bytes:

@@ -62,7 +62,7 @@ def forwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items
 
 
 def backwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
-    """The same against the order of the keys."""
+    """The pairs of a span, against the order of the keys."""
     size = CHUNK_MIN
     at = end
     while True:
@@ -103,7 +103,7 @@ class RocksSnapshot:
     __slots__ = ("_breathes", "_cursor", "_database", "_engine", "_pieces")
 
     def __init__(self, cursor: Any, engine: RocksEngine, database: Any, pieces: PieceReader, *, breathes: bool) -> None:
-        """`breathes`: others have their turns while a large value is read."""
+        """With `breathes`, the snapshot yields while a large value is read."""
         self._cursor = cursor
         self._engine = engine
         self._database = database
@@ -124,7 +124,7 @@ class RocksSnapshot:
         return found if found is None or not is_stub(found[1]) else self._whole([found])[0]
 
     def pinned(self) -> RocksSnapshot:
-        """Its state never changes."""
+        """The snapshot itself, as its state never changes."""
         return self
 
     def _whole(self, pairs: list[Pair]) -> list[Pair]:

@@ -2,7 +2,7 @@
 
 An iterator steps over removed keys in one call. These give up after a few hundred, though without saying where. So the
 span is halved, and halved again, until an iterator gets through the nearest part. That takes about three times as long,
-and others have their turns meanwhile.
+and it yields meanwhile.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _GAVE_UP: Final = "Too many internal keys skipped"
 
 
 class SparseScans:
-    """Those of one engine. Each part of a span is read in the state of its own moment."""
+    """The sparse scans of one engine. Each part of a span is read in the state of its own moment."""
 
     def __init__(self, iterator: Callable[[Any], Any], check: Callable[[Any], None]) -> None:
         """`check`: raises what an iterator that has ended says."""

@@ -14,10 +14,10 @@ from typing import Final
 import rocksdict
 
 LEVEL0_FILES_MAX: Final = 20
-"""From so many files in level 0 on, writes are slowed down until compactions have caught up."""
+"""From this many files in level 0 on, writes are slowed down until compactions have caught up."""
 _SLOWED_RATE_MAX: Final = 32 << 20
 _SLOWED_RATE_MIN: Final = 4 << 20
-"""At this rate the largest entry of ordinary writes waits for half a second."""
+"""The lowest rate of slowed writes. At it, the largest entry of ordinary writes waits for half a second."""
 _STALLED: Final = "Write stall"
 """RocksDB says so instead of making a writer wait."""
 _POLL_SECONDS: Final = 0.002

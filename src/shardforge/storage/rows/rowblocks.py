@@ -68,13 +68,13 @@ class Rows(NamedTuple):
         return Rows(self.data, self.starts[start:end], self.ends[start:end])
 
     def taken(self, places: Any) -> Rows:
-        """Those at these places."""
+        """The rows at these places."""
         at = np.asarray(places, np.int64)
         return Rows(self.data, self.starts[at], self.ends[at])
 
 
 def rows_of(rows: Sequence[bytes]) -> Rows:
-    """The same one behind the other."""
+    """Join rows into one block, each behind the other."""
     ends = np.cumsum(np.fromiter(map(len, rows), np.int64, len(rows)))
     data = np.frombuffer(b"".join([*rows, bytes(MARGIN)]), np.uint8)
     return Rows(data, np.concatenate((np.zeros(1, np.int64), ends[:-1])), ends)
@@ -114,9 +114,9 @@ def constant(oid: int, value: Any, count: int) -> Column:
 class _Layout(NamedTuple):
     head: np.dtype[Any]
     fields: dict[int, str]
-    """By column id: the field of a fixed-width value, or that of the end of another one."""
+    """The field of each column, by id: that of its fixed-width value, or else that of its value's end."""
     before: dict[int, str]
-    """By column id: the field of the end before, "" for the first of any length."""
+    """The field of the previous value's end, by column id; "" for the first column of variable length."""
 
 
 def _layout(columns: Columns) -> _Layout:
@@ -152,7 +152,7 @@ class BlockReader:
         self._missing = missing
 
     def read(self, rows: Rows) -> dict[int, Column]:
-        """By column id, the wanted columns of the newest layout."""
+        """Read the wanted columns of the newest layout, by column id."""
         newest = len(self._layouts) - 1
         if newest == 0:
             return self._of_layout(0, rows)

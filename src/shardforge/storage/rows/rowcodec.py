@@ -50,7 +50,7 @@ class _Layout(NamedTuple):
     number: int
     columns: Columns
     fixed: dict[int, Fixed]
-    """By position in the row, in the order of their places."""
+    """The fixed-width columns by position in the row, in the order of their places."""
     variable: dict[int, Variable]
     bitmap_size: int
     header: struct.Struct
@@ -235,7 +235,7 @@ class _Decoding:
 
 
 class _Decodings:
-    """The same for rows of several layouts. A layout's decoding is made for its first row."""
+    """Decodes rows of several layouts. A layout's decoding is made for its first row."""
 
     def __init__(self, layouts: list[_Layout], wanted: Sequence[int], constants: Sequence[Any]) -> None:
         self._layouts = layouts

@@ -60,7 +60,7 @@ class _Place(NamedTuple):
 class _Layout(NamedTuple):
     header: np.dtype[Any]
     places: dict[int, _Place]
-    """By column id."""
+    """The place of each column, by id."""
 
 
 def _layout(columns: Columns) -> _Layout:
@@ -138,7 +138,7 @@ class RowColumns:
         return found
 
     def _constant(self, column: int, oid: int, count: int) -> pa.Array:
-        """What rows that are older than a column have in it."""
+        """The values of a column in rows that are older than it."""
         value, kind = self._missing.get(column), kind_of(oid)
         target = _type_of(oid)
         if value is None:

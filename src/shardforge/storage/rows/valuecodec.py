@@ -72,7 +72,7 @@ def use_classes(
     """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree),
     array(elements, dims, lower), range(flags, lower, upper) and record(fields, types, names).
 
-    `long_json(text)` reads the tree of a long JSON text, and breathes.
+    `long_json(text)` reads the tree of a long JSON text, and yields.
     """
     _Classes.interval, _Classes.timetz = interval, timetz
     _Classes.jsonb, _Classes.long_json, _Classes.array = jsonb, long_json, array
@@ -175,7 +175,7 @@ def _json_text(tree: Any) -> str:
     if isinstance(tree, dict):
         if type(tree) is dict:
             members: Sequence[str] = [f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items()]
-        else:  # a long one, which breathes
+        else:  # a long one, which yields
             members = frozen(f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items())
         return sliced.enclosed("{", members, ",", "}")
     if isinstance(tree, (list, tuple)):
@@ -292,7 +292,7 @@ def null_bitmap(values: Sequence[Any]) -> int:
 
 
 def filler(width: Fixed) -> Any:
-    """What stands in a fixed-width place whose value is null."""
+    """The filler of a fixed-width place whose value is null."""
     return bytes(int(width.code[:-1])) if width.code.endswith("s") else 0
 
 
@@ -385,7 +385,7 @@ ItemsDecode = Callable[[bytes, int, int, bytes], Sequence[Any]]
 
 
 def _null_bits(items: Sequence[Any]) -> bytes:
-    """As `null_bitmap`, for many values."""
+    """Like `null_bitmap`, for many values."""
     return b"".join(
         [null_bitmap(some).to_bytes((len(some) + 7) // 8, "little") for some in sliced.slices(items, CHUNK)]
     )

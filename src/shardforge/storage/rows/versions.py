@@ -1,4 +1,4 @@
-"""Which versions of rows a reader sees, of many at once: what `mvcc.newest_pairs` says one by one. PURE."""
+"""Picks the versions that a reader sees from many rows at once, as `mvcc.newest_pairs` does one by one. PURE."""
 
 from __future__ import annotations
 
@@ -23,11 +23,14 @@ class Seen(NamedTuple):
     last: bytes
     """The last user key that was looked at."""
     decided: bytes
-    """The same if older versions of it do not count any more."""
+    """The last key, if its older versions do not count any more."""
 
 
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
-    """What a reader at a timestamp sees of versions in the engine's order. `decided`: as the call before told."""
+    """The versions that a reader at a timestamp sees, of pairs in the engine's order.
+
+    `decided`: as the call before told.
+    """
     _, offsets, data = pairs.keys.buffers()
     ends = np.frombuffer(offsets, np.int32)[pairs.keys.offset + 1 :][: len(pairs.keys)]
     times = np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8].astype(np.uint64)  # complements

@@ -48,7 +48,7 @@ def _asked(engine: Engine, start: bytes, end: bytes, size: int) -> Iterator[Pair
 
 
 def _of_files(files: Sequence[CopiedFile] | None, start: bytes, end: bytes) -> Iterator[tuple[Pairs | None, bytes]]:
-    """What the files have up to some key, and that key; None: the engine has to be asked. Raises: UnusualError."""
+    """The files' pairs up to some key, and that key; None: the engine has to be asked. Raises: UnusualError."""
     if files is None:
         raise UnusualError
     touched = sorted((first, last, path) for path, first, last in files if first < end and start <= last)
@@ -90,7 +90,7 @@ class _Reading:
         return last
 
     def taken(self, last: bytes) -> Pairs:
-        """What is at hand up to a key."""
+        """Take the pairs that are at hand, up to a key."""
         found = self._found
         assert found is not None, "there is more"
         count = len(found.keys) if last == self.last else found.below(last + b"\x00")

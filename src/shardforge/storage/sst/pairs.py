@@ -26,13 +26,13 @@ _HASHED: Final = 1 << 31
 """Marks the number of restarts where an index of hashes follows them."""
 _LONG_HEAD: Final = np.uint64(0x80_80_80)
 _FIRST_BYTES: Final = np.tri(_KEY_BYTES_MAX + 1, _KEY_BYTES_MAX, -1, np.uint8).view(np.uint64) * np.uint64(0xFF)
-"""By a number of bytes: words with so many set."""
+"""Masks by a number of bytes: words with that many bytes set."""
 
 Places = npt.NDArray[np.int64]
 
 
 class UnusualError(Exception):
-    """Only RocksDB itself can read this."""
+    """A file has a form that only RocksDB itself can read."""
 
 
 class Pairs(NamedTuple):
@@ -61,7 +61,7 @@ class Pairs(NamedTuple):
 
 
 def pairs_of(pairs: Sequence[Pair]) -> Pairs:
-    """The same as columns."""
+    """Turn pairs into columns."""
     keys, values = zip(*pairs, strict=True)
     return Pairs(binary(keys), rows_of(values))
 

@@ -27,11 +27,11 @@ _XXH3: Final = 4
 _SPREAD: Final = 0x6B90_83D9
 """How the kind of a block counts in its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
-"""What stands behind a block: its kind, which says how it is compressed, and the checksum."""
+"""A block's trailer: its kind, which says how it is compressed, and the checksum."""
 _SNAPPY: Final = 1
 _CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
-"""Of 16 KB: fewer are hardly quicker to read than pair by pair."""
+"""This many blocks of 16 KB are read at once. Fewer are hardly quicker to read than pair by pair."""
 _BYTES_AT_ONCE: Final = 4 << 20
 """Blocks of long values are fewer."""
 
@@ -69,7 +69,7 @@ class Table:
         self._parts = {key: _place(value, 0)[0] for key, value in _entries(self._block(meta))}
 
     def properties(self) -> dict[bytes, bytes]:
-        """What is noted of the file."""
+        """The file's properties."""
         return dict(_entries(self._block(self._parts[b"rocksdb.properties"])))
 
     def removed(self) -> list[tuple[bytes, bytes]]:
@@ -93,13 +93,13 @@ class Table:
                 yield found.part(first, last)
 
     def block_sizes(self, start: bytes, end: bytes) -> list[tuple[bytes, int]]:
-        """Of each block that may have keys of a span: a key that none of its keys exceeds, and its stored bytes."""
+        """An upper bound of the keys, and the stored size, of each block that may have keys of a span."""
         lasts, places = self._indexed_blocks(start, end)
         wanted = slice(bisect_left(lasts, start), bisect_left(lasts, end) + 1)
         return [(last, place.size) for last, place in zip(lasts[wanted], places[wanted], strict=True)]
 
     def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
-        """As `_indexed`, of at least the blocks that may have keys of a span. Raises: UnusualError."""
+        """Like `_indexed`, for at least the blocks that may have keys of a span. Raises: UnusualError."""
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
             raise UnusualError
@@ -171,7 +171,7 @@ def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _indexed(block: bytes) -> tuple[list[bytes], list[_Place]]:
-    """For each block of pairs a key that none of its keys exceeds and all later ones do, and its place."""
+    """The bound and the place of each block of pairs. No key of the block exceeds its bound, and all later keys do."""
     end = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
     at, lasts, places = 0, [], []
     while at < end:

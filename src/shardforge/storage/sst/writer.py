@@ -21,7 +21,7 @@ from shardforge.storage.files import sync_whole
 from shardforge.storage.rocksdb import waits
 
 _PLAIN: Final = b"shardforge pairs"
-"""What a file of plain pairs begins with."""
+"""The first bytes of a file of plain pairs."""
 _LENGTHS: Final = struct.Struct("<II")
 _LINKED: Final = "linked.tmp"
 BLOCK_SIZE: Final = 16 << 10
@@ -42,7 +42,7 @@ def table_options(*, filtered: bool = True) -> rocksdict.BlockBasedOptions:
     table.set_block_size(BLOCK_SIZE)
     if filtered:
         table.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
-        # A whole filter of two million keys is more than a part of the cache holds, and each look would read it anew.
+        # A whole filter of two million keys is more than a part of the cache holds, and each look would read it again.
         table.set_partition_filters(True)
         table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())  # such filters need it
     table.set_format_version(5)

@@ -55,7 +55,7 @@ _LETTERS: Final = {letter: kind for kind in _KINDS for letter in (kind, kind.low
 
 
 class HardState(NamedTuple):
-    """What a Raft voter must not forget; vote 0 is none."""
+    """The state that a Raft voter must not forget; vote 0 is none."""
 
     term: int
     vote: int
@@ -63,7 +63,7 @@ class HardState(NamedTuple):
 
 
 class Header(NamedTuple):
-    """Which segment this is, and where the one before it ends (both 0 for the first)."""
+    """A segment's number, and where the one before it ends (both 0 for the first)."""
 
     sequence: int
     previous: int
@@ -130,7 +130,7 @@ def pack_record(sequence: int, offset: int, kind: bytes, payload: bytes, *, begi
 def pack_record_head(
     sequence: int, offset: int, kind: bytes, payload: bytes, body: bytes, *, begins: bool = False
 ) -> bytes:
-    """The same for a payload that goes on with `body`, up to where that begins."""
+    """Pack the head of a record whose payload goes on with `body`, up to where that begins."""
     letter = kind.lower() if begins else kind
     checksum = extended(crc32c(_PLACE.pack(sequence, offset, letter) + payload), body)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload) + len(body), checksum) + payload

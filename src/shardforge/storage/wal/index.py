@@ -57,7 +57,7 @@ class LogIndex:
         return self._terms[index - self.base_index - 1]
 
     def copy_of_terms(self) -> LogIndex:
-        """The same indexes and terms as of now, without places."""
+        """A copy of the present indexes and terms, without places."""
         copy = LogIndex(self.base_index, self.base_term)
         copy._terms = self._terms[:]
         return copy

@@ -8,11 +8,11 @@ meanwhile and go with the next one.
     wal/0000000000000001.log ...     segments; see `wal.format`
     wal/mark                         the durable end, rewritten in place after each fdatasync, not synced
 
-Opening replays the files (`wal.recovery`), cuts a torn tail, and writes what lies after the mark anew into a
-synced segment: after a failed fsync the page cache may show what the disk never got.
-After any failed write or sync nothing is retried: the log refuses further use until it is opened again. A full disk is
-no failure: room is taken before anything is written, and what is pending waits for the next call.
-Invariant: what `sync` reported durable is returned by every later `open`, or `open` raises XX001.
+Opening replays the files (`wal.recovery`), cuts a torn tail, and rewrites what lies after the mark into a synced
+segment: after a failed fsync the page cache may show what the disk never got. After any failed write or sync nothing is
+retried: the log refuses further use until it is opened again. A full disk is no failure: room is taken before anything
+is written, and what is pending waits for the next call. Invariant: what `sync` reported durable is returned by every
+later `open`, or `open` raises XX001.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ SEGMENT_SIZE: Final = 64 << 20
 _RESERVE_SIZE: Final = 1 << 20
 """Room allocated ahead of the end: an fdatasync inside it took 88 us, one that grew the file 135 us."""
 _QUICK_SIZE: Final = 64 << 10
-"""So much is written to a file with room for it in the time that a thread would take to begin."""
+"""This many bytes are written to a file with room for it in the time that a thread would take to begin."""
 _UNWRITTEN: Final = Place(0, 0, 0)
 
 Entry = tuple[int, int, bytes]
@@ -77,7 +77,7 @@ class _Change(NamedTuple):
 
 
 class _Position(NamedTuple):
-    """What a new segment must say of the log before it."""
+    """The facts that a new segment must say of the log before it."""
 
     last: tuple[int, int]
     base: tuple[int, int]
@@ -294,7 +294,7 @@ class RaftLog:
         return entries
 
     def checks(self) -> Iterator[Check]:
-        """One for each segment, up to what is durable now."""
+        """A check for each segment, up to the present durable end."""
         with self._state:
             segments = dict(self._segments)
         for sequence, end in segments.items():
@@ -445,7 +445,7 @@ class RaftLog:
             await blocking.run(self.sync)
 
     def _give_up(self, error: OSError) -> StorageError:
-        """Nothing is written any more; what to raise."""
+        """Stop all writing, and return the error to raise."""
         self._failed = failure(error, f"write the log {self._folder}")
         return self._failed
 
@@ -517,7 +517,7 @@ class RaftLog:
         raise self._no_space()
 
     def _no_space(self) -> NoSpaceError:
-        """What is beyond the durable end does not count: the next attempt writes over it."""
+        """The error for a full disk. Bytes beyond the durable end do not count: the next attempt writes over them."""
         return NoSpaceError(f"could not write the log {self._folder}: No space left on device")
 
     def _written(self, end: int, places: list[tuple[_Change, Place]]) -> None:

@@ -76,11 +76,11 @@ class Recovered:
     at_mark: LogIndex
     """Indexes and terms as of the mark."""
     segments: list[Segment]
-    """Those that count, oldest first; none in a new log."""
+    """The segments that count, oldest first; none in a new log."""
     leftovers: list[Path]
     """Segments that were replaced, or created and never synced."""
     mark: Mark
-    """The durable end as far as known; what lies after it must be synced anew."""
+    """The durable end as far as known; what lies after it must be synced again."""
     torn_bytes: int
     """Bytes of torn tail after the last segment's end, zeros at its end left out."""
     repaired: str = ""
@@ -135,14 +135,14 @@ def _read_mark(files: Files, folder: Path) -> tuple[Mark, str]:
 
 
 def _chain(files: Files, paths: dict[int, Path], mark: Mark) -> tuple[list[Segment], list[Path]]:
-    """From the newest segment back through the one that each header names."""
+    """Follow the segments from the newest back, through the one that each header names."""
     chain: list[Segment] = []
     leftovers: list[Path] = []
     expected, expected_end = 0, 0  # what the segment found last says about its predecessor
     for sequence in sorted(paths, reverse=True):
         path = paths[sequence]
         if chain and sequence > expected:
-            leftovers.append(path)  # replaced when a restart wrote its tail anew
+            leftovers.append(path)  # replaced when a restart rewrote its tail
             continue
         if chain and sequence < expected:
             break

@@ -1,4 +1,4 @@
-"""What a damaged log still holds, and a new log made of that. For the only copy of a shard: others are made anew."""
+"""Salvages what a damaged log still holds into a new log. This is for the only copy of a shard; others are rebuilt."""
 
 from __future__ import annotations
 

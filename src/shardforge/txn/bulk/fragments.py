@@ -3,9 +3,9 @@
     Fragment, Fragment, ... -> all are applied -> Assemble, with the command that writes the value
 
 Other commits pass between two fragments. One entry of 50 MB would keep them waiting, and heartbeats too. A leader that
-has to send it again reads it from its log in one turn of the event loop.
-The engine writes each fragment ahead to where the value will lie, so Assemble copies nothing.
-Invariant: the command has no effect before Assemble. So it is refused for sure when a fragment is refused or lost.
+has to send it again reads it from its log in one iteration of the event loop. The engine writes each fragment ahead to
+where the value will lie, so Assemble copies nothing. Invariant: the command has no effect before Assemble. So it is
+refused for sure when a fragment is refused or lost.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 UNREAD: Final = b""
-"""What the transaction reads under the key of such a row: the row is there, and its values are elsewhere."""
+"""The value that the transaction reads under the key of such a row: the row is there, and its values are elsewhere."""
 AHEAD_MIN_US: Final = 300_000
 AHEAD_A_KEY_US: Final = 4
 """Making files and sending them takes so long, from the first pending commit to the last link."""
@@ -41,7 +41,7 @@ AHEAD_MAX_US: Final = WINDOW_US // 2
 
 
 class Source(NamedTuple):
-    """Who has the rows."""
+    """The holder of the rows."""
 
     write: Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
     """Writes them all as files of versions of that time, none of which has keys on both sides of a boundary."""

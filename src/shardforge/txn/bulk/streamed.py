@@ -1,4 +1,4 @@
-"""What a large transaction has written: intents in its shards, long before its COMMIT.
+"""A large transaction writes intents in its shards, long before its COMMIT.
 
     written in memory -> more than `sql.transaction_stream_size` -> Prepare in each shard, without a timestamp ->
         COMMIT: pending commits on all keys, timestamp, validation, CommitRecord, Resolve          (`commit`)
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 PIECES_UNDER_WAY: Final = 2
 """More commands of one transaction than that do not stand before others' in a shard's log."""
 KEYS_A_TURN: Final = 2_000
-"""So many are taken back before others run."""
+"""This many keys are taken back between two yields."""
 WRITES_A_CUT: Final = 1_000
-"""So many are cut into commands at a time. Applying them takes a few milliseconds."""
+"""This many writes are cut into commands at a time. Applying them takes a few milliseconds."""
 
 
 class Streamed:
@@ -61,9 +61,9 @@ class Streamed:
         self.size = 0
         """About how many bytes the intents have."""
         self.loaded: KeyTable[None] = KeyTable()
-        """Those of rows that come in files, made when it commits (`loaded`)."""
+        """The keys of rows that come in files, made when it commits (`loaded`)."""
         self.source: Source | None = None
-        """Who has these rows."""
+        """The holder of the loaded rows."""
         self.files: dict[Participant, list[bytes]] = {}
         """The first keys of the files that are intents by now."""
         self.terms: dict[Participant, int] = {}
@@ -88,7 +88,7 @@ class Streamed:
         await self._at_most(coordinator, 0)
 
     def _enter(self, shards: Collection[Participant], transaction: Transaction) -> None:
-        """None of the shards is cut from now on. To be called before anything is waited for."""
+        """Keep the shards from being split from now on. To be called before anything is waited for."""
         for participant in shards:
             participant.check_serving()
             if self.terms.setdefault(participant, participant.term) != participant.term:
@@ -131,7 +131,7 @@ class Streamed:
             yield key, True
 
     async def value(self, coordinator: Coordinator, txn: TxnId, key: bytes) -> bytes | None:
-        """What was written to a key."""
+        """The value that was written to a key."""
         if key in self.loaded:
             return UNREAD
         if not self.keys[key]:
@@ -181,7 +181,7 @@ def by_shard(coordinator: Coordinator, writes: Sequence[KeyValue]) -> dict[Parti
         for part in parts(writes):
             for write in part:
                 found[shard_of(write[0])].append(write)
-        if router.generation == generation:  # others may have had their turns
+        if router.generation == generation:  # others may have run meanwhile
             return found
 
 

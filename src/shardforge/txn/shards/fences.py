@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from shardforge.shard.descriptor import Span
 
 KEYS_MAX = 5_000
-"""Who has more waits for every fence: to look at them all would take longer than it stands."""
+"""A commit with more keys waits for every fence: to look at them all would take longer than the fence stands."""
 
 
 class Fences:

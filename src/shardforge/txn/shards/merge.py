@@ -36,7 +36,7 @@ from shardforge.txn.shards.split import drained
 from shardforge.txn.store import Store
 
 MERGED_BYTES_MAX = 8 << 20
-"""Of a right one: what is written there waits for as long as copying it takes."""
+"""The largest right shard that is merged. Its writers wait for as long as copying it takes."""
 PAGE_PAIRS = 1_000
 COPY_SECONDS = 5.0
 RETRY_SECONDS = 0.1
@@ -171,7 +171,7 @@ class _Merging:
         return Outcome.UNKNOWN
 
     async def _undo(self) -> None:
-        """It was not merged, and will not be: the right one is as before."""
+        """Undo a merge that has not happened and will not: the right shard is as before."""
         right = self.right
         await self._surely(lambda: unseal(right, self._store.serving_term))
         await self._surely(lambda: self._store.write_rows([row_of(right.descriptor)]))
@@ -201,7 +201,7 @@ class _Merging:
         return ConsensusError(f"shard {participant.replica.id} could not be merged now", hint="Try again in a moment.")
 
     async def _pages(self) -> AsyncIterator[Sequence[Pair]]:
-        """What the right one holds. Once it is sealed, it does not matter when each page is read."""
+        """The right shard's pairs, in pages. Once it is sealed, it does not matter when each page is read."""
         span = self.right.descriptor.span
         for start, end in mvcc.everything_of(span.start, span.end):
             at = start
