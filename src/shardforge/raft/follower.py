@@ -42,6 +42,8 @@ def on_append(raft: Raft, message: Message) -> None:
 
 def on_heartbeat(raft: Raft, message: Message) -> None:
     """The leader is alive, and what it calls committed is in this log."""
+    if message.commit and not raft.log.last_index:
+        return  # it was sent to the replica that this empty one replaces, and was long on its way
     _follow(raft, message)
     raft.log.commit_to(message.commit)
     raft.messages.append(
