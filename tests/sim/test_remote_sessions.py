@@ -119,8 +119,10 @@ def test_transactions_go_on_at_the_next_leader() -> None:
         return rest
 
     with patch.object(Journal, "_compared", counted):
-        for seed in range(3):
+        for seed in range(20):  # only some runs lose their leader amid a transaction
             assert not simulate(seed, minutes=MINUTES, workload="tickets", faults=("crash",), anywhere=True).violations
+            if replayed > 3:
+                break
     assert replayed > 3
 
 
