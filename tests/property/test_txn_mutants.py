@@ -106,7 +106,7 @@ class Deposing(Exploration):
     def depose(self, participant: Participant) -> None:
         replica = participant.replica
         assert isinstance(replica, Replica)
-        if not replica.leader_term:
+        if not replica.led_term:
             return
         lost, participant.locks = participant.locks, LockTable()
         for wait in list(self.store.coordinator.waits._waits.values()):
@@ -348,8 +348,8 @@ def served_before_an_own_entry_is_applied(monkeypatch):
 
     def hasty(self):
         original(self)
-        if self._node.is_leader and not self.leader_term:
-            self.leader_term = self._node.term
+        if self._node.is_leader and not self.led_term:
+            self.led_term = self._node.term
             self._call_serving_waiters()
 
     monkeypatch.setattr(Replica, "_role_changed", hasty)

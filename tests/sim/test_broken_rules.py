@@ -48,7 +48,7 @@ async def _given_to_nobody_first(keyring: Keyring, key: ClusterKey, *others: Any
 
 def _whatever_is_applied(coordinator: Coordinator, key: bytes) -> Any:
     participant = coordinator.router.shard_of(key)
-    return participant.newest(key) if participant.replica.leader_term and coordinator._lease_held() else None
+    return participant.newest(key) if participant.replica.led_term and coordinator._lease_held() else None
 
 
 def _marks_but_at_the_anchor(process: CommitProcess, part: Any, keys: Sequence[bytes]) -> None:

@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.node.controller.splits import Splitting
+from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.controller.supervisor import Supervisor
 from shardforge.sim.run import Report, simulate
 
@@ -21,9 +21,9 @@ FAULTS = ("crash", "partition", "pause")
 
 def report_of(seed: int) -> Report:
     """A run in which one member of the controller fails in the moment that it is cancelled, once."""
-    failed: list[Splitting] = []
+    failed: list[ShardSplitter] = []
 
-    async def failing(watch: Splitting) -> None:
+    async def failing(watch: ShardSplitter) -> None:
         try:
             await asyncio.Event().wait()
         finally:
@@ -31,7 +31,7 @@ def report_of(seed: int) -> Report:
                 failed.append(watch)
                 raise RuntimeError("a mistake")
 
-    with patch.object(Splitting, "run", failing):
+    with patch.object(ShardSplitter, "run", failing):
         report = simulate(seed, minutes=0.25, faults=FAULTS, workload="counter")
     assert failed
     return report

@@ -11,7 +11,7 @@ import pytest
 
 from shardforge.ids import ShardId
 from shardforge.node import term
-from shardforge.node.controller.splits import Splitting
+from shardforge.node.controller.splits import ShardSplitter
 from shardforge.shard.application import Application
 from shardforge.shard.command import Outcome, Run
 from shardforge.shard.remote import load
@@ -47,13 +47,13 @@ def test_shards_that_are_asked_much_on_another_node_are_split(monkeypatch: pytes
     monkeypatch.setattr(load, "SAMPLE_MIN", 12)
     cut: list[ShardId] = []
 
-    async def counted(watch: Splitting, *of: Any, **how: Any) -> ShardId:
+    async def counted(watch: ShardSplitter, *of: Any, **how: Any) -> ShardId:
         child = await split(watch, *of, **how)
         cut.append(child)
         return child
 
-    split = Splitting._split
-    monkeypatch.setattr(Splitting, "_split", counted)
+    split = ShardSplitter._split
+    monkeypatch.setattr(ShardSplitter, "_split", counted)
     for seed in range(310, 316):
         workload, faults = ("bank", "append")[seed % 2], ("move", "one-way")
         report = simulate(seed, minutes=0.5, workload=workload, nodes=5, faults=faults)

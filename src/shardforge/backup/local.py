@@ -74,7 +74,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 _state_decoder = msgspec.msgpack.Decoder(_State)
 
 
-class _Landing:
+class _RunningRestore:
     """A restore that is under way here."""
 
     def __init__(self, plan: Plan, position: bytes) -> None:
@@ -96,7 +96,7 @@ class LocalCluster:
         self._coordinator = instance.store.coordinator
         self._history = instance.store.history
         self._holds = instance.store.holds
-        self._landings: dict[str, _Landing] = {}
+        self._landings: dict[str, _RunningRestore] = {}
 
     @property
     def instance(self) -> Instance:
@@ -143,7 +143,7 @@ class LocalCluster:
         landing = await self._find(name)
         if landing is None:
             plan = await Planner(self._catalog, Contents(_decoded(catalog))).plan(wanted)
-            landing = _Landing(plan, b"")  # before it is written: it may name what cannot be restored
+            landing = _RunningRestore(plan, b"")  # before it is written: it may name what cannot be restored
             await self._put({_plan_key(name): _encode(plan), _state_key(name): _encode(_State(self._expiry()))})
             self._landings[name] = landing
         return Landing(landing.keys.spans, landing.position, landing.plan.notices)
@@ -318,17 +318,17 @@ class LocalCluster:
             await transaction.rollback()
         return found
 
-    async def _find(self, name: str) -> _Landing | None:
+    async def _find(self, name: str) -> _RunningRestore | None:
         state = await self._state(name)
         data = None if name in self._landings else await self._coordinator.read_latest(_plan_key(name))
         if state is None or state.finished:
             self._landings.pop(name, None)
             return None
         if data is not None:
-            self._landings[name] = _Landing(_plan_decoder.decode(data), state.position)
+            self._landings[name] = _RunningRestore(_plan_decoder.decode(data), state.position)
         return self._landings.get(name)
 
-    async def _require(self, name: str) -> _Landing:
+    async def _require(self, name: str) -> _RunningRestore:
         found = await self._find(name)
         if found is None:
             raise QueryError("there is no such restore any more", "55000", hint="Begin it again.")

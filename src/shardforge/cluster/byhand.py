@@ -23,7 +23,7 @@ PASSES_MAX = 5
 """A shard is examined at most this often. In each pass, at most one of its replicas moves."""
 
 
-class Scattering(NamedTuple):
+class ScatterPlan(NamedTuple):
     """The moves and leader transfers that spread shards evenly. Moves of one shard are made one after the other."""
 
     moves: list[Move]
@@ -70,7 +70,7 @@ def scattering(
     shards: Sequence[ShardState],
     under_way: Mapping[ShardId, Move],
     serving: NodeId,
-) -> Scattering:
+) -> ScatterPlan:
     """Plan how to spread these shards evenly, whatever the thresholds and however lately they changed.
 
     Bytes differ afterwards by about one shard, as far as places and moves under way allow. Shards that the leading node
@@ -91,7 +91,7 @@ def scattering(
     moving = {move.shard for move in moves}
     staying = [shard for shard in free if shard.id not in moving]
     transfers = transfers_of(view, staying, {}, prefer=serving, threshold=0.0, resting=(), room=len(staying))
-    return Scattering(moves, transfers)
+    return ScatterPlan(moves, transfers)
 
 
 def _moved(shard: ShardState, move: Move) -> ShardState:

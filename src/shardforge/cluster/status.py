@@ -17,7 +17,7 @@ from shardforge.shard.descriptor import Span
 from shardforge.storage.space import Space
 
 
-class ShardFigures(NamedTuple):
+class ShardStatus(NamedTuple):
     """One shard, as its leader knows it, or as one replica does where nobody leads."""
 
     id: ShardId
@@ -35,7 +35,7 @@ class ShardFigures(NamedTuple):
     """The replicas that do not do what they are there for, and why."""
 
 
-class NodeFigures(NamedTuple):
+class NodeStatus(NamedTuple):
     """One node, as it said of itself, or as its record says."""
 
     member: Member
@@ -66,8 +66,8 @@ def document(
     name: str,
     cluster_id: str,
     serving: NodeId | None,
-    nodes: Sequence[NodeFigures],
-    shards: Sequence[ShardFigures],
+    nodes: Sequence[NodeStatus],
+    shards: Sequence[ShardStatus],
     factor: int,
     events: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
@@ -89,7 +89,7 @@ def document(
     }
 
 
-def _node(figures: NodeFigures) -> dict[str, Any]:
+def _node(figures: NodeStatus) -> dict[str, Any]:
     member = figures.member
     return {
         "id": member.id,
@@ -113,7 +113,7 @@ def _node(figures: NodeFigures) -> dict[str, Any]:
     }
 
 
-def _shard(shard: ShardFigures, alive: Collection[NodeId], wanted: int) -> dict[str, Any]:
+def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[str, Any]:
     voters = [NodeId(node) for node in shard.members.voters]
     living = [node for node in voters if node in alive]
     available = shard.leader is not None and len(living) * 2 > len(voters)

@@ -15,10 +15,10 @@ from shardforge import __version__
 from shardforge.cluster.health import Problems
 from shardforge.cluster.members import Member, odd, present
 from shardforge.cluster.plan import MOVE_SECONDS
-from shardforge.cluster.status import Known, NodeFigures, ShardFigures, counts, document, without_row_keys
+from shardforge.cluster.status import Known, NodeStatus, ShardStatus, counts, document, without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
@@ -54,7 +54,7 @@ class Operations:
         config: Config,
         identity: NodeIdentity,
         host: Host,
-        peering: Peering,
+        peering: NodeAgent,
         controller: Callable[[], ClusterController | None],
         now: Callable[[], float],
         instance: Callable[[], Instance | None],
@@ -127,7 +127,7 @@ class Operations:
     def leader_of(self, shard: ShardId) -> NodeId | None:
         """The leader of a shard, as the leading node knows it. Raises QueryError 42704, ConsensusError."""
         here = self._host.find(shard)
-        if here is not None and here.leader_term:
+        if here is not None and here.led_term:
             return self._host.node
         return self._require().sight_of(shard).leader
 
@@ -208,8 +208,8 @@ class Operations:
             problems = controller.health.problems if problems is None else problems
             shards = [_sighted(sight, problems) for sight in controller.shards()]
         else:
-            shards = [self._figures(replica) for replica in host.replicas]
-        nodes = [self._node_figures(member, controller, serving) for member in members]
+            shards = [self._shard_status(replica) for replica in host.replicas]
+        nodes = [self._node_status(member, controller, serving) for member in members]
         return document(
             self._identity.cluster_name,
             self._identity.cluster_id,
@@ -220,8 +220,8 @@ class Operations:
             [] if controller is None else list(controller.events),
         )
 
-    def _figures(self, replica: Replica) -> ShardFigures:
-        return ShardFigures(
+    def _shard_status(self, replica: Replica) -> ShardStatus:
+        return ShardStatus(
             replica.id,
             replica.descriptor.span,
             replica.lead,
@@ -234,16 +234,14 @@ class Operations:
             problems={self._host.node: str(problem)} if (problem := replica.damage or replica.failure) else {},
         )
 
-    def _node_figures(
-        self, member: Member, controller: ClusterController | None, serving: NodeId | None
-    ) -> NodeFigures:
+    def _node_status(self, member: Member, controller: ClusterController | None, serving: NodeId | None) -> NodeStatus:
         host = self._host
         if controller is not None:
             leaders = sum(sight.leader == member.id for sight in controller.shards())
         else:
             leaders = sum(replica.lead == member.id for replica in host.replicas)
         if member.id == host.node:
-            return NodeFigures(
+            return NodeStatus(
                 replace(member, token="", version=__version__),
                 True,
                 serving == host.node,
@@ -255,11 +253,11 @@ class Operations:
                 host.repaired,
             )
         if controller is None:
-            return NodeFigures(member, False, serving == member.id, 0, leaders, 0.0, 0.0)
+            return NodeStatus(member, False, serving == member.id, 0, leaders, 0.0, 0.0)
         heard = controller.heard_at.get(member.id)
         silent = self._now() - (heard or controller.began)
         report = controller.reports.get(member.id)
-        return NodeFigures(
+        return NodeStatus(
             member,
             heard is not None and silent < ALIVE_SECONDS,
             False,
@@ -272,8 +270,8 @@ class Operations:
         )
 
 
-def _sighted(shard: ShardSight, problems: Problems) -> ShardFigures:
-    return ShardFigures(
+def _sighted(shard: ShardSight, problems: Problems) -> ShardStatus:
+    return ShardStatus(
         shard.descriptor.id,
         shard.descriptor.span,
         shard.leader,

@@ -42,7 +42,7 @@ DROP = Method("drop", list[Drop], NOTHING, 10.0)
 log = logging.getLogger("shardforge.cluster")
 
 
-class Peering:
+class NodeAgent:
     """One node among others. `directory` None: in memory."""
 
     def __init__(

@@ -48,7 +48,7 @@ def closing(store: Store | StandbyStore | None) -> Closed:
     return closed if store.lease.held() else Closed(closed.timestamp, closed.applied)
 
 
-class Following:
+class FollowerReads:
     """One node's reads at closed timestamps."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Following:
         store: Callable[[], Store | StandbyStore | None],
         end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
     ) -> None:
-        """`store` is the serving term's, here; `end_sessions` ends those of an instance."""
+        """`store` is the leader term's, here; `end_sessions` ends those of an instance."""
         self.instance: Instance | None = None
         """The instance that sessions run on; None before the first session."""
         self._config = config

@@ -1,11 +1,11 @@
-"""When this node serves: a serving term begins once it leads the meta shard, and ends when it does not any more.
+"""When this node serves: a leader term begins once it leads the meta shard, and ends when it does not any more.
 
 Whoever leads the meta shard first draws the others that it votes in to itself: what is led here costs least. Those that
-do not come in time, and those that have no replica here, are led by another node (`shard.remote`). A serving term ends
+do not come in time, and those that have no replica here, are led by another node (`shard.remote`). A leader term ends
 as well with the first leadership that it was not to lose. Elections themselves are the groups' business; this follows
 them.
 
-Invariant: every serving term that was begun is ended, once, whoever is cancelled meanwhile.
+Invariant: every leader term that was begun is ended, once, whoever is cancelled meanwhile.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ STANDBY_SECONDS = 2.0
 log = logging.getLogger("shardforge.node")
 
 
-class Leading:
-    """Follows the leaderships of a host, and begins and ends serving terms."""
+class LeadershipWatcher:
+    """Follows the leaderships of a host, and begins and ends leader terms."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Leading:
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
-        """The end of the last serving term."""
+        """The end of the last leader term."""
         self._started: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._yielding = False
         self._drawing_since: float | None = None
@@ -72,14 +72,14 @@ class Leading:
         await asyncio.shield(self._started)
 
     async def stop(self) -> None:
-        """End the serving term, for good."""
+        """End the leader term, for good."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         await self._end()
 
     async def give_way(self, to: NodeId, seconds: float) -> None:
-        """End the serving term and let another node lead; return when it does, or after so long."""
+        """End the leader term and let another node lead; return when it does, or after so long."""
         self._yielding = True
         self._changed.set()
         await self._end()
@@ -101,7 +101,7 @@ class Leading:
     def _may_serve(self) -> int:
         """The term in which this node leads the meta shard; 0: another one serves, or will."""
         host = self._host
-        return 0 if self._yielding or not host.meta_leads else host.meta.leader_term
+        return 0 if self._yielding or not host.meta_leads else host.meta.led_term
 
     async def _run(self) -> None:
         while True:
@@ -167,7 +167,7 @@ class Leading:
             return
 
     async def _try_begin(self, begin: Awaitable[ServingTerm]) -> bool:
-        """Begin a serving term, unless leadership changes meanwhile. False: it failed, and is worth another attempt."""
+        """Begin a leader term, unless leadership changes meanwhile. False: it failed, and is worth another attempt."""
         beginning = asyncio.ensure_future(begin)
         begun: ServingTerm | None = None
         term = self._may_serve()
@@ -210,7 +210,7 @@ class Leading:
             await beginning.result().end()
 
     async def _end(self) -> None:
-        """Return when the serving term has ended, which it does though the caller be cancelled."""
+        """Return when the leader term has ended, which it does though the caller be cancelled."""
         serving_term, self.serving_term = self.serving_term, None
         if serving_term is not None:
             log.info("this node ceases to serve")

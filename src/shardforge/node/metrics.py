@@ -13,14 +13,14 @@ from typing import Protocol
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.admin import Operations
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.raft.state import Role
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
 from shardforge.telemetry import Labelled
 
-Figures = Mapping[str, int | float | Labelled | Mapping[ShardId, int]]
+MetricValues = Mapping[str, int | float | Labelled | Mapping[ShardId, int]]
 
 PATIENCE_SECONDS = 2.0
 
@@ -48,13 +48,13 @@ class Traffic(Protocol):
         ...
 
 
-def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], Figures]) -> Callable[[], Figures]:
+def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) -> Callable[[], MetricValues]:
     """`read` for other threads than the loop's; nothing where the loop does not answer soon."""
 
-    async def read_there() -> Figures:
+    async def read_there() -> MetricValues:
         return read()
 
-    def ask() -> Figures:
+    def ask() -> MetricValues:
         asked = asyncio.run_coroutine_threadsafe(read_there(), loop)
         try:
             return asked.result(PATIENCE_SECONDS)
@@ -91,16 +91,16 @@ class Elections:
             self._leaders[shard] = lead
 
 
-class NodeFigures:
+class NodeMetrics:
     """Collects one node's metrics."""
 
     def __init__(
         self,
         host: Host,
-        peering: Peering,
+        peering: NodeAgent,
         traffic: Traffic,
         operations: Operations,
-        store: Callable[[], Figures],
+        store: Callable[[], MetricValues],
     ) -> None:
         """`store` gives what there is besides while this node serves."""
         self._host = host
@@ -110,7 +110,7 @@ class NodeFigures:
         self._store = store
         self._elections = Elections(host)
 
-    def read(self) -> Figures:
+    def read(self) -> MetricValues:
         """All metrics, by name."""
         return {
             **self._groups(),
@@ -121,7 +121,7 @@ class NodeFigures:
             **self._store(),
         }
 
-    def _groups(self) -> Figures:
+    def _groups(self) -> MetricValues:
         host, elections, snapshots = self._host, self._elections, self._host.snapshots
         replicas = host.replicas
         lags: dict[tuple[str, ...], float] = {
@@ -151,14 +151,14 @@ class NodeFigures:
             "shard_bytes": {replica.id: replica.size_bytes for replica in replicas},
         }
 
-    def _engines(self) -> Figures:
+    def _engines(self) -> MetricValues:
         found: dict[str, dict[ShardId, int]] = {}
         for replica in self._host.replicas:
             for name, value in replica.statistics().items():
                 found.setdefault(f"engine_{name}", {})[replica.id] = value
         return found
 
-    def _logs(self) -> Figures:
+    def _logs(self) -> MetricValues:
         counters = self._host.counters
         return {
             "log_appends_total": counters.appends,
@@ -168,7 +168,7 @@ class NodeFigures:
             "log_fsync_seconds_total": counters.sync_ns / 1e9,
         }
 
-    def _peers(self) -> Figures:
+    def _peers(self) -> MetricValues:
         return {
             "peer_frames_sent_total": self._traffic.frames_sent,
             "peer_frames_received_total": self._traffic.frames_received,
@@ -176,7 +176,7 @@ class NodeFigures:
             "peer_reconnects_total": self._traffic.reconnects,
         }
 
-    def _cluster(self) -> Figures:
+    def _cluster(self) -> MetricValues:
         """The metrics that `cluster status` shows here: of all nodes on the leading node, else those that this node
         knows.
         """

@@ -1,6 +1,6 @@
 """The composition root: a configuration becomes one running node, and stops again.
 
-Order of start: data directory (locked), logs, replicas (recovery), the first serving term where this node leads,
+Order of start: data directory (locked), logs, replicas (recovery), the first leader term where this node leads,
 listener. The reverse to stop. A stop needs no clean-up to be safe: start-up is recovery.
 """
 
@@ -23,22 +23,22 @@ from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config, join_address, split_address
 from shardforge.ids import NodeId
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.calls import Method
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.leadership import Leading
-from shardforge.node.membership.address import Belonging
-from shardforge.node.membership.admission import Admitting
+from shardforge.node.leadership import LeadershipWatcher
+from shardforge.node.membership.address import AddressAnnouncer
+from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.join import JOIN
-from shardforge.node.metrics import Figures, NodeFigures, asked_of
+from shardforge.node.metrics import MetricValues, NodeMetrics, asked_of
 from shardforge.node.public import cluster_of
 from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
-from shardforge.node.term import Serving
+from shardforge.node.term import TermRunner
 from shardforge.ports import Network
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.peer.network import PeerNetwork
@@ -97,9 +97,9 @@ class Node:
         self.clock = SystemClock()
         self.closed = ClosedTimestamps()
         self.host: Host | None = None
-        self.serving: Serving | None = None
-        self.peering: Peering | None = None
-        self.admitting: Admitting | None = None
+        self.serving: TermRunner | None = None
+        self.peering: NodeAgent | None = None
+        self.admitting: AdmissionService | None = None
         self.operations: Operations | None = None
         self.sessions = Sessions(config, self.telemetry, self.clock)
         self.server: Server | None = None
@@ -112,8 +112,8 @@ class Node:
         self._started_us = self.clock.wall_us()
         self._closers: list[Callable[[], None]] = []
         self._blocking: ThreadBlocking | None = None
-        self._belonging: Belonging | None = None
-        self._figures: NodeFigures | None = None
+        self._belonging: AddressAnnouncer | None = None
+        self._metrics: NodeMetrics | None = None
         self._disk: DiskWatch | None = None
 
     @property
@@ -132,7 +132,7 @@ class Node:
         return self.sessions.instance
 
     @property
-    def leading(self) -> Leading | None:
+    def leading(self) -> LeadershipWatcher | None:
         """When this node serves, while it runs."""
         return None if self.serving is None else self.serving.leading
 
@@ -191,7 +191,7 @@ class Node:
             founding.files_of,
             founding.forked,
         )
-        self.peering = Peering(
+        self.peering = NodeAgent(
             self.host,
             local.directory,
             network,
@@ -209,7 +209,7 @@ class Node:
             nodes = [(NodeId(node), address) for node, address in founding.nodes.items()]
             self.peering.learn(AddressBook(0, NodeId(0), nodes))
         keyring = Keyring(local.key, self.peering.calls, self._keep_key, lambda: secrets.token_hex(32))
-        self.admitting = Admitting(
+        self.admitting = AdmissionService(
             identity, config.security, self.peering, keyring, lambda: self.controller, lambda: self.instance
         )
         tcp.serve_strangers(JOIN.name, self.admitting.on_stranger)
@@ -222,8 +222,8 @@ class Node:
             lambda: self.clock.monotonic_ns() / 1e9,
             lambda: self.instance,
         )
-        self._figures = NodeFigures(self.host, self.peering, tcp, self.operations, self._store_metrics)
-        self._belonging = Belonging(
+        self._metrics = NodeMetrics(self.host, self.peering, tcp, self.operations, self._store_metrics)
+        self._belonging = AddressAnnouncer(
             self.id,
             self.peering,
             network,
@@ -238,7 +238,7 @@ class Node:
             self.operations.leader_of,
         )
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
-        self.serving = Serving(
+        self.serving = TermRunner(
             config,
             self.host,
             self.peering,
@@ -297,11 +297,11 @@ class Node:
         assert self._belonging is not None, "running"
         await self._belonging.end()
 
-    def metrics(self) -> Figures:
+    def metrics(self) -> MetricValues:
         """Metrics for monitoring. To be called on the event loop."""
-        return {} if self._figures is None else self._figures.read()
+        return {} if self._metrics is None else self._metrics.read()
 
-    def _store_metrics(self) -> Figures:
+    def _store_metrics(self) -> MetricValues:
         if self.serving is None:
             return {}
         serving_term, figures = self.serving.leading.serving_term, self.serving.following.figures()
@@ -356,7 +356,7 @@ class Node:
         await self._release()
 
     async def _release(self) -> None:
-        self._figures = None
+        self._metrics = None
         if self._disk is not None:
             await self._disk.stop()
             self._disk = None

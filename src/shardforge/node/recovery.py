@@ -158,7 +158,7 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
         if home.shard(shard.id).path.exists():
             home.put_aside(shard.id, "no replica of the shard was whole")
         home.create_shard(metadata_of(replace(shard, voters=(node,))))
-    home.found_anew()
+    home.found_new_cluster()
 
 
 def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.ports import Clock, Network
 from shardforge.shard.host import Host
@@ -21,11 +21,11 @@ def neighbours(
     host: Host,
     service: ShardService,
     network: Network,
-    peering: Peering,
+    peering: NodeAgent,
     clock: Clock,
     controller: Callable[[], ClusterController | None],
 ) -> Callable[[int], Neighbours]:
-    """The neighbours of a serving term, by its number."""
+    """The neighbours of a leader term, by its number."""
 
     async def ask(node: NodeId, call: Call) -> Answer:
         if node == host.node:

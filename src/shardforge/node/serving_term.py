@@ -83,7 +83,7 @@ class ServingTerm:
     ) -> ServingTerm:
         """Load the catalog from the meta shard, which leads here. May be cancelled when it does not any more.
 
-        `claimed`: whether sessions of an earlier serving term may be alive.
+        `claimed`: whether sessions of an earlier leader term may be alive.
         """
         store = await store_of(host, config, clock, blocking, neighbours)
         host.damaged()  # what was met just now counts from the first statement on

@@ -94,7 +94,7 @@ class ShardLeaders:
     def _led(self, shard: ShardId, *, serving: bool = True) -> Replica:
         """A shard that is led here; if `serving`, one whose leader has applied an entry of its own term."""
         replica = self._host.find(shard)
-        if replica is None or not (replica.leader_term if serving else replica.is_leader):
+        if replica is None or not (replica.led_term if serving else replica.is_leader):
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         return replica
 
@@ -159,7 +159,7 @@ class ShardLeaders:
     async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId, int]) -> ShardDescriptor:
         shard, serving_term, at, child, epoch = asked
         replica = self._led(shard)
-        command = Split(child, at, epoch, self._host.node, replica.leader_term, serving_term)
+        command = Split(child, at, epoch, self._host.node, replica.led_term, serving_term)
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         replica.propose(command, lambda o: None if outcome.done() else outcome.set_result(o))
         if await asyncio.shield(outcome) is Outcome.UNKNOWN:

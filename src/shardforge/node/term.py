@@ -1,6 +1,6 @@
 """Runs this node's leader terms, and the cluster's controller that goes with each.
 
-`leadership` says when; here a serving term is made, opened to sessions, and ended. Invariant: nothing of a serving term
+`leadership` says when; here a leader term is made, opened to sessions, and ended. Invariant: nothing of a leader term
 outlives it: its sessions end with it, and so does its controller.
 """
 
@@ -19,14 +19,14 @@ from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.commit_outcomes import CommitOutcomes
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders, Supervisor
-from shardforge.node.follower_reads import Following
+from shardforge.node.follower_reads import FollowerReads
 from shardforge.node.keyring import Keyring
-from shardforge.node.leadership import Leading
+from shardforge.node.leadership import LeadershipWatcher
 from shardforge.node.remote_shards import neighbours
 from shardforge.node.replica_reads import ReplicaReads
 from shardforge.node.serving_term import ServingTerm
@@ -56,7 +56,7 @@ DEFINED: Final = Method("catalog.defined", tuple[int, int], NOTHING, seconds=1.0
 RECALL: Final = Method("table.recall", int, NOTHING, seconds=2.0)
 """Ends the loans of a table to a node's sessions (`sql.catalog.loans`)."""
 ROLL_CALL: Final = Method("session.roll_call", int, NOTHING, seconds=SERVING_SECONDS)
-"""Answered when a node's sessions have made their claims in a serving term (`sql.session.claims`)."""
+"""Answered when a node's sessions have made their claims in a leader term (`sql.session.claims`)."""
 
 
 class Sessions(Protocol):
@@ -66,7 +66,7 @@ class Sessions(Protocol):
     """The instance for sessions here whose transactions another node holds."""
 
     def serve(self, instance: Instance) -> None:
-        """Let sessions of a serving term begin."""
+        """Let sessions of a leader term begin."""
         ...
 
     async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
@@ -78,18 +78,18 @@ class Sessions(Protocol):
         ...
 
     async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a serving term."""
+        """Return when no client has anything to claim in a leader term."""
         ...
 
 
-class Serving:
+class TermRunner:
     """Runs one node's leader terms."""
 
     def __init__(
         self,
         config: Config,
         host: Host,
-        peering: Peering,
+        peering: NodeAgent,
         sessions: Sessions,
         clock: Clock,
         blocking: Blocking,
@@ -123,7 +123,7 @@ class Serving:
         peering.calls.answer(DEFINED, self._on_defined)
         peering.calls.answer(RECALL, self._on_recall)
         peering.calls.answer(ROLL_CALL, sessions.claims_made)
-        self.following = Following(
+        self.following = FollowerReads(
             config,
             host,
             peering.calls,
@@ -141,7 +141,7 @@ class Serving:
             host, peering.network, peering.leading_node, lambda: self.leading.serving_term
         )
         self.commit_outcomes = CommitOutcomes(host, peering.calls, clock, lambda: self.leading.serving_term)
-        self.leading: Leading = Leading(host, self._begin, self._began, self._ends, self._stand_by)
+        self.leading: LeadershipWatcher = LeadershipWatcher(host, self._begin, self._began, self._ends, self._stand_by)
 
     @property
     def controller(self) -> ClusterController | None:
@@ -302,7 +302,7 @@ class Serving:
         return max(voters)[1] if voters else None
 
     async def stop(self) -> None:
-        """End the serving term, for good."""
+        """End the leader term, for good."""
         await self.leading.stop()
         if self._giving_way is not None:
             self._giving_way.cancel()

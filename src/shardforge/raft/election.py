@@ -85,7 +85,7 @@ def _campaign(raft: Raft, campaign: Campaign) -> None:
             raft.messages.append(Message(ask, voter, raft.id, term, index, log_term, context=context))
 
 
-def lead_anew(raft: Raft) -> None:
+def renew_leadership(raft: Raft) -> None:
     """Let a leader that gave up its lease, for a transfer that came to nothing, win a new term, which has one.
 
     In its present term the target may still be elected, whenever what it was told arrives. In the new one it cannot: a

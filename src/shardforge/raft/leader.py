@@ -26,7 +26,7 @@ def tick(raft: Raft) -> None:
             _check_quorum(raft)
         raft.transferee = NO_NODE
         if raft.role is Role.LEADER and raft.lease_given_up and raft.config.election_timeout_us:
-            election.lead_anew(raft)
+            election.renew_leadership(raft)
     if raft.role is Role.LEADER and raft.heartbeat_elapsed >= raft.config.heartbeat_ticks:
         raft.heartbeat_elapsed = 0
         replication.broadcast_heartbeat(raft, raft.reads.newest_context())

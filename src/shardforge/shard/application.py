@@ -1,11 +1,11 @@
-"""What an entry's commands do to the engine.
+"""Applies an entry's commands to the engine.
 
 Applying an entry makes one engine batch, with the applied index inside. `apply` is a pure function of (engine, entry):
 every replica, and every replay after a crash, comes to the same batch and the same outcomes.
 
 A command that names the term of its pending commits is refused in an entry of any other term (rule R1): the leader
 that checked it is not the one that ordered it. In a shard that was split, one with a key outside the span is
-refused as well: it was meant for what is another shard by then. Within a Run it is the serving term that a command
+refused as well: it was meant for what is another shard by then. Within a Run it is the leader term that a command
 names: the leading node keeps its pending commits whoever leads the shard, and what is sent again is told by its number.
 PURE.
 """
@@ -65,7 +65,7 @@ from shardforge.storage.engine import Engine, Outline, Write
 _encoder = msgspec.msgpack.Encoder()
 
 ABSORBED_KEPT = 100
-"""So many shards that became a part of one are remembered in it; older ones are long removed everywhere."""
+"""A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
 RESOLVED_BYTES_MANY = 4096
 REFUSED_KEPT = 100_000
 """A leading node has fewer commands of one shard under way: so it can learn of each what became of it."""
@@ -79,7 +79,7 @@ def nothing_prepared(_: TxnId) -> None:
 
 
 def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
-    """What a Merge makes of a shard."""
+    """The descriptor of a shard after a Merge."""
     absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
     span = shard.span.joined(command.span)
     return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
@@ -132,7 +132,7 @@ class Application:
     ) -> None:
         """`prepared` may know a transaction's intents without reading them: they must be the same."""
         self.shard = shard
-        """What the shard is with this entry; None: whatever keys there are."""
+        """The shard's descriptor as of this entry; None accepts any key."""
         # Where the shard never had another span, no key is of another.
         self._within = None if shard is None or shard.epoch == 1 else shard.span
         self.sealed = sealed
@@ -140,7 +140,7 @@ class Application:
         self.merged = False
         """Whether this entry made another one a part of it."""
         self.divided: list[Write] | None = None
-        """What a Split of this entry adds to the batch; None: it is refused."""
+        """The writes that a Split of this entry adds to the batch; None: it is refused."""
         self._reader = reader
         self._prepared = prepared
         self._term = self._named = term
@@ -151,19 +151,19 @@ class Application:
         self.cleared: list[tuple[bytes, bytes]] = []
         """Spans of the engine to be emptied before the batch is written; to do so again changes nothing."""
         self.files: list[Ingest] = []
-        """What is to be linked into the engine before the batch is written; to do so again changes nothing."""
+        """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
         self.ahead: list[Fragment] = []
-        """What the engine may write ahead."""
+        """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
         """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
         self.kept_from = Timestamp(0)
-        """What `mvcc.kept_from` becomes, if this entry changes it."""
+        """The new value of `mvcc.kept_from`, if this entry changes it."""
         self.removed: list[Sequence[bytes]] = []
         """Engine keys that it removes from files, each list of one kind."""
         self.promised = 0
-        """By how many bytes it changes what later entries are sure to write: the values of intents."""
+        """The change, in bytes, of what later entries are sure to write: the values of intents."""
         self.decided: list[int] = []
         """The numbers of its commits that have one."""
 
@@ -184,7 +184,7 @@ class Application:
         return self.batch
 
     def state(self, index: int) -> Applied:
-        """What is applied with the entry at `index`."""
+        """The applied state as of the entry at `index`."""
         return Applied(index, self._term, self.serving_term, self.number, self.refused)
 
     def _holds(self, writes: Sequence[KeyValue]) -> bool:

@@ -1,7 +1,7 @@
-"""Which shards a data directory has; at the first start, making the initial ones.
+"""Finds the shards of a data directory, and makes the initial ones at the first start.
 
-The meta shard is made last: a directory without it was never served from, so what a crash left of the
-others is made anew. From then on the folders are the truth, and `initial_shard_count` is history.
+The meta shard is made last: a directory without it was never served from, so what a crash left of the others is made
+again. From then on the folders are the truth, and `initial_shard_count` is history.
 """
 
 from __future__ import annotations

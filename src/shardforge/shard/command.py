@@ -11,7 +11,7 @@ One Raft entry carries the commands of one group commit, in order.
     Collect        versions that no reader can need any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
-    Begin          a serving term: what older ones still send is refused from here on
+    Begin          a leader term: what older ones still send is refused from here on
     Seal           nothing else changes the shard any more: it is about to become a part of another; or it is not
     Absorb         a copy of such a shard's pairs, which nobody sees yet
     Merge          what was absorbed is this shard's: its span grows
@@ -50,7 +50,7 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     term: int
     writes: Sequence[KeyValue]
     number: int = 0
-    """By which the client's node may ask for the outcome (`decisions`); 0: it will not."""
+    """The number by which the gateway may ask for the outcome (`decisions`); 0: it will not."""
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -70,7 +70,7 @@ class CommitRecord(msgspec.Struct, frozen=True, array_like=True, tag=3):
     participants: tuple[ShardId, ...]
     writes: Sequence[KeyValue]
     number: int = 0
-    """As a Commit's."""
+    """The same number as in `Commit`."""
 
 
 class AbortRecord(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -95,7 +95,7 @@ class Collect(msgspec.Struct, frozen=True, array_like=True, tag=7):
     horizon: Timestamp = Timestamp(0)
     """Readers below it may miss what is removed."""
     deletions_since: Timestamp = Timestamp(0)
-    """Of tombstones later than that the key is remembered, for the next backup; 0: of none."""
+    """The keys of later tombstones are remembered for the next backup; 0 remembers none."""
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -117,22 +117,22 @@ class Split(msgspec.Struct, frozen=True, array_like=True, tag=10):
     child: ShardId
     at: bytes
     epoch: int
-    """What the shard's epoch becomes, and the child's first: one more than it was."""
+    """The shard's new epoch, and the child's first: one more than it was."""
     leader: NodeId
-    """Who proposed it, and leads the child from its beginning if it still leads the shard then."""
+    """The node that proposed the split. It leads the child from the beginning, if it still leads the shard then."""
     term: int
     serving_term: int
-    """Whose leading node asked for it; one that has ended splits nothing."""
+    """The leader term that asked for the split. One that has ended splits nothing."""
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """A leading node takes over: its serving term, or a younger one, is in force from here on."""
+    """A leading node takes over: its leader term, or a younger one, is in force from here on."""
 
     serving_term: int
 
 
 class Seal(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """From here on nothing but a Seal changes what the shard holds; or everything does again."""
+    """Seals a shard, so that only another Seal changes it; or unseals it."""
 
     serving_term: int
     sealed: bool
@@ -143,9 +143,9 @@ class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
     serving_term: int
     span: Span
-    """That shard's."""
+    """The span of the absorbed shard."""
     first: bool
-    """What there is in the span, left by an earlier attempt, goes first."""
+    """Whether this is the first part, which clears what an earlier attempt left in the span."""
     pairs: Sequence[tuple[bytes, bytes]]
 
 
@@ -157,11 +157,11 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     span: Span
     """The right one's."""
     epoch: int
-    """What the shard's epoch becomes: one more than it was."""
+    """The shard's new epoch: one more than it was."""
     kept_from: Timestamp
     """The right one's."""
     absorbed: tuple[ShardId, ...]
-    """What had become a part of the right one."""
+    """The shards that the right one had absorbed."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -171,7 +171,7 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
     first: bytes
     """The file's first key, which names the file."""
     number: int
-    """From 0 on, without gaps."""
+    """Pieces are numbered from 0 on, without gaps."""
     data: bytes
 
 
@@ -204,7 +204,7 @@ class PrepareFile(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """As Resolve, of a committed transaction's files; by their first keys."""
+    """Resolves the files of a committed transaction, which are named by their first keys."""
 
     txn: TxnId
     timestamp: Timestamp
@@ -258,7 +258,7 @@ Numbered: TypeAlias = (
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Commands of a serving term, numbered without gaps from `first` on; the first of all is 1."""
+    """Commands of a leader term, numbered without gaps from `first` on; the first of all is 1."""
 
     serving_term: int
     first: int
@@ -277,11 +277,14 @@ class Intent(msgspec.Struct, frozen=True, array_like=True):
     anchor: bytes
     value: bytes | None
     pieces: int = 0
-    """Of a file that begins with the key: it stands for all keys in it, and there is no value."""
+    """The number of pieces of a file that begins with the key.
+
+    The intent then stands for all its keys, and has no value.
+    """
 
 
 def file_name(first: bytes, txn: TxnId) -> bytes:
-    """What the pieces of a transaction's file are kept under. Others' files may begin with the same key."""
+    """The name under which the pieces of a transaction's file are kept. Others' files may begin with the same key."""
     return first + txn.to_bytes(8, "big")
 
 
@@ -297,7 +300,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The engine's applied state: the last entry applied, and how far a serving term's Runs have come."""
+    """The engine's applied state: the last entry applied, and how far a leader term's Runs have come."""
 
     index: int
     term: int
@@ -306,14 +309,14 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     """The newest command of its Runs."""
     refused: tuple[int, ...] = ()
-    """Those of the last `REFUSED_KEPT` numbers that were refused."""
+    """The refused ones among the last `REFUSED_KEPT` numbers."""
 
 
 NOTHING_APPLIED: Final = Applied(0, 0)
 
 
 class Outcome(enum.Enum):
-    """What became of a proposed command."""
+    """The outcome of a proposed command."""
 
     APPLIED = "applied"
     REFUSED = "refused: it had no effect and never will"

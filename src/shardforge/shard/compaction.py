@@ -32,7 +32,7 @@ MANY_KEYS: Final = 10_000
 Span = tuple[bytes, bytes]
 
 
-class Tidying:
+class Compactor:
     """The compactions that one replica asks for: one at a time, on a thread."""
 
     def __init__(

@@ -148,7 +148,7 @@ class LogReader:
         self._recent.clear()
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What the voter knew, and its group."""
+        """The voter's stored state, and the members of its group."""
         hard = self._log.hard_state
         # What is applied was committed, also where the commit index was not written down in time.
         state = self._state

@@ -1,4 +1,4 @@
-"""What a node's replicas were sent, and sent, as whole states."""
+"""Counters of the snapshots that a node's replicas have received and sent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which numbered commits the replicas of this node have applied of late.
+"""Remembers the numbered commits that the replicas of this node have applied lately.
 
 A client's node numbers the commits that it asks another one for. If that one is lost before it answers, the next leader
 tells what became of the commit: it has applied all that can ever be applied of the one before.
@@ -14,7 +14,7 @@ from typing import Final
 from shardforge.ports import Clock
 
 KEPT: Final = 50_000
-"""So many commits are remembered."""
+"""This many commits are remembered."""
 
 
 class Decisions:
@@ -26,7 +26,7 @@ class Decisions:
         self._clock = clock
         self._known: set[int] = set()
         self._blocks: deque[tuple[int, Sequence[int]]] = deque()
-        """What entries brought, and when they were applied."""
+        """The commit numbers of each entry, with the time at which it was applied."""
         self._since_ns = clock.monotonic_ns()
         """All commits that were asked for later, and are applied here, are known."""
 
@@ -48,5 +48,5 @@ class Decisions:
         return number in self._known
 
     def complete_ns(self) -> int:
-        """For how long every commit that was applied here has been known."""
+        """The time for which every commit that was applied here has been known."""
         return self._clock.monotonic_ns() - self._since_ns

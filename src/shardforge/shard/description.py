@@ -1,4 +1,4 @@
-"""What a shard's engine says of the shard: its span and epoch, what became a part of it, and whether it is sealed.
+"""The description that a shard's engine keeps: its span and epoch, the shards it absorbed, and whether it is sealed.
 
 It is written by the entries that change it (Split, Merge, Seal), so it goes with snapshots and checkpoints.
 PURE.

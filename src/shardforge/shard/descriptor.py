@@ -1,4 +1,4 @@
-"""What a shard is: its span of keys, its epoch, its replicas.
+"""A shard's descriptor: its span of keys, its epoch, its replicas.
 
 Spans are half-open and never empty. The shards of a store tile the key space, so every key that `keys`
 can make belongs to exactly one of them. The epoch grows whenever the span or the replicas change; a

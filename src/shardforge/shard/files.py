@@ -2,7 +2,7 @@
 
 On disk a snapshot is staged in a folder of its own and becomes the shard's in three steps, of which the first decides:
 
-    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log begins anew behind it
+    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log restarts behind it
 
 A crash after the first is finished by the next `open`; one before it leaves nothing. Readers of the old engine go on
 with the files that they have open.
@@ -24,7 +24,7 @@ from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.log import MemoryLog, ShardLog
 from shardforge.shard.repair.catalog_copy import NAME as COPY_NAME
 from shardforge.shard.repair.catalog_copy import index_of, write_copy
-from shardforge.shard.repair.salvage import open_remains
+from shardforge.shard.repair.salvage import open_salvaged
 from shardforge.shard.split import Division, begin
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
@@ -47,7 +47,7 @@ class ReadOnly(msgspec.Struct, frozen=True):
 
     reason: str = "its files are damaged"
     commits: str = ""
-    """Which commits its log has lost."""
+    """The commits that its log has lost."""
     writes: Sequence[KeyValue] = ()
     """Some of what they wrote, as far as it can be told."""
 
@@ -56,24 +56,24 @@ class ShardFiles(Protocol):
     """One replica's storage. Every method blocks."""
 
     damage: DamageError | None
-    """What was found to be damaged in neither engine nor log."""
+    """The damage that was found outside the engine and the log."""
 
     @property
     def alone(self) -> bool:
-        """Whether no other node belongs to the cluster, so that `open_remains` may mend what is damaged."""
+        """Whether no other node belongs to the cluster, so that `open_salvaged` may repair what is damaged."""
         ...
 
     @property
     def kept(self) -> ReadOnly | None:
-        """What `keep_files` was told, in this process or an earlier one."""
+        """The argument of `keep_files`, from this process or an earlier one."""
         ...
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left. Raises DamageError."""
         ...
 
-    def open_remains(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """What is left of the only copy of a damaged shard; see `remains`. Raises DamageError when there is nothing."""
+    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
+        """Salvage the only copy of a damaged shard (`repair.salvage`). Raises DamageError if nothing is left."""
         ...
 
     def renew(self, engine: Engine) -> Engine:
@@ -149,7 +149,7 @@ class MemoryFiles:
         return self.engine, self.log
 
     def renew(self, engine: Engine) -> Engine:
-        """What the engine has flushed."""
+        """Return an engine with the data that this one has flushed."""
         assert isinstance(engine, MemoryEngine)
         renewed = engine.crash()
         renewed.damage = engine.damage
@@ -172,42 +172,42 @@ class MemoryFiles:
         damaged.close()
 
     def tell(self, repaired: str) -> None:
-        """Nobody reads it."""
+        """Do nothing: nobody reads reports of repairs in memory."""
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
         """Put the staged engine in the old one's place."""
         assert isinstance(staged, MemoryEngine)
         staged.flush()
-        _begin_anew(log, staged)
+        _restart_log(log, staged)
         self.engine = staged
         old.close()
         return staged
 
-    def open_remains(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """Nothing is left."""
+    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
+        """Open the shard as usual: memory leaves nothing to salvage."""
         return self.open()
 
     @property
     def alone(self) -> bool:
-        """Memory cannot be mended."""
+        """False: memory cannot be repaired."""
         return False
 
     @property
     def kept(self) -> ReadOnly | None:
-        """There is nothing to keep."""
+        """None: memory has no files to keep."""
         return None
 
     def keep_files(self, why: ReadOnly) -> None:
-        """There are none."""
+        """Do nothing: memory has no files."""
 
     def copy_catalog(self, engine: Engine, since: int) -> None:
-        """There are no files that could be damaged."""
+        """Do nothing: memory has no files that could be damaged."""
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
-        """Nobody looks."""
+        """Do nothing: nobody reads the metadata of a shard in memory."""
 
     def checks(self) -> Iterator[Check]:
-        """There are no files."""
+        """No checks: memory has no files."""
         return iter(())
 
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
@@ -327,7 +327,7 @@ class DiskFiles:
         path, _ = self._directory.engine_folder(self._shard)
         engine.exchange(self._engine(path))
 
-    def open_remains(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
+    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
         """Open what is left, and note what is not.
 
         Not in a cluster of several nodes: a crash may have kept this one from noting that others have the shard too.
@@ -335,13 +335,13 @@ class DiskFiles:
         if self._directory.identity.members != (node,):
             return self.open()
         path, _ = self._directory.engine_folder(self._shard)
-        remains = open_remains(self._directory, path, shard, node, self._engine, wall_us)
+        remains = open_salvaged(self._directory, path, shard, node, self._engine, wall_us)
         _, _, damage, commits, writes = remains
         if damage or (commits and shard.id != META_SHARD):
             self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
         engine = remains.engine
         assert isinstance(engine, RocksEngine)
-        if engine.path.name != DATA:  # it was made anew
+        if engine.path.name != DATA:  # it was rebuilt
             self._move_in(engine)
         return engine, remains.log
 
@@ -378,7 +378,7 @@ class DiskFiles:
         self._directory.write_metadata(metadata_of(replace(shard, voters=replicas)))
 
     def checks(self) -> Iterator[Check]:
-        """Of metadata.toml, of whose directory it is in, and of the catalog's copy."""
+        """The checks of metadata.toml, of the directory's owner, and of the catalog's copy."""
         yield self._check
         yield self._check_copy
 
@@ -420,7 +420,7 @@ class DiskFiles:
 
     def _follow(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
-        _begin_anew(log, engine)
+        _restart_log(log, engine)
         self._directory.use_folder(self._folder.path / DATA)
 
     def _engine(self, path: Path, damaged: bool = False) -> RocksEngine:
@@ -442,7 +442,7 @@ def metadata_of(shard: ShardDescriptor) -> ShardMetadata:
     return ShardMetadata(shard.id, shard.span.start, shard.span.end, shard.epoch, tuple(shard.voters))
 
 
-def _begin_anew(log: ShardLog, engine: Engine) -> None:
+def _restart_log(log: ShardLog, engine: Engine) -> None:
     """Let the log continue from the engine's state, unless it holds that entry already."""
     applied = applied_of(engine)
     if not applied.index:

@@ -23,14 +23,14 @@ from shardforge.storage.files import is_full
 from shardforge.storage.space import file_size
 
 CLEARED_BYTES = 1 << 20
-"""After a span was emptied, a flush is due behind so many logged bytes: until then, looks for keys cost more."""
+"""A flush is due this many logged bytes after a span was emptied. Until then, key lookups cost more."""
 LOG_FLUSHES = 4
 """A log is cut when it holds the bytes of so many flushes."""
 AGAIN_NS = 1_000_000_000
 """How long after a flush that found no room another one begins."""
 
 
-class Flushing:
+class Flusher:
     """The flushes of one replica: one at a time, on a thread."""
 
     def __init__(
@@ -61,7 +61,7 @@ class Flushing:
         self._task: asyncio.Task[None] | None = None
 
     def logged(self, size: int) -> None:
-        """So many bytes were written to the log."""
+        """Count bytes that were written to the log."""
         self._bytes += size
 
     def installed(self) -> None:
@@ -118,7 +118,7 @@ class Flushing:
         return file_size(self._disk.space.total)
 
     async def _copy_catalog(self, since: int, *, shrink: bool) -> None:
-        """On a node that is alone: have a copy of the catalog from which the log, once cut, goes on (`catalog_copy`).
+        """On a lone node, keep a copy of the catalog from which the log, once cut, goes on (`catalog_copy`).
 
         A full disk needs the space of the log more.
         """

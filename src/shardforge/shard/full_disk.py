@@ -1,4 +1,4 @@
-"""What a replica does about a full disk (docs/design/storage-and-repair.md).
+"""A replica's handling of a full disk (docs/design/storage-and-repair.md).
 
 A leader takes room in its log before it makes an entry. What finds none is refused, so it keeps nothing else waiting:
 
@@ -32,7 +32,7 @@ SPARE_BYTES: Final = 256 << 10
 LAST_BYTES: Final = 64 << 10
 """Deletes leave so much."""
 RELEASED_BYTES: Final = 256 << 10
-"""So much of the reserve is given back for each attempt."""
+"""This much of the reserve is given back for each attempt."""
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ def lacks_room(error: Exception) -> bool:
 
 
 class Room:
-    """What one replica has of its disk."""
+    """One replica's share of its disk."""
 
     def __init__(self, clock: Clock, blocking: Blocking, disk: NodeSpace) -> None:
         self.missing: NoSpaceError | None = None

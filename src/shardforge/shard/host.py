@@ -1,7 +1,7 @@
 """All replicas of a node: opened from their directories, ticked, spoken to, and closed together.
 
-The host is the one place where a node's groups meet: one clockwork ticks them, messages of one turn share a frame a
-peer (`peers`), and pieces of snapshots are served for all of them. It decides nothing.
+The host is the one place where a node's groups meet: one clockwork ticks them, messages of one loop iteration share a
+frame a peer (`peers`), and pieces of snapshots are served for all of them. It decides nothing.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
 from shardforge.shard.peers import Outbox, decode_frame
-from shardforge.shard.repair.reopen import Reopening
+from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
@@ -51,7 +51,7 @@ PATIENCE_MAX = 2.0
 LATE_MS = 5.0
 """A pause of the loop, rather than the clock's grain."""
 TURNS = 2
-"""Turns of the event loop after which what arrived has been read."""
+"""The iterations of the event loop after which all that has arrived has been read."""
 
 log = logging.getLogger("shardforge.shard")
 error_log = logging.getLogger("shardforge.error")
@@ -75,7 +75,7 @@ class Host:
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.serving_term = 0
-        """The youngest serving term that this node has heard of."""
+        """The youngest leader term that this node has heard of."""
         self.lost: dict[ShardId, DamageError] = {}
         """Shards whose replica here cannot be opened, until their groups have removed it."""
         self.repaired: Sequence[str] = ()
@@ -89,7 +89,7 @@ class Host:
         self._files_of = files_of
         self._on_failure = on_failure
         self._blocking = blocking
-        self._reopening = Reopening(clock, self._reopen, self._give_up)
+        self._reopening = Reopener(clock, self._reopen, self._give_up)
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
         self._listeners: list[Callable[[Replica], None]] = []
@@ -102,10 +102,10 @@ class Host:
         self._scrubbing: asyncio.Task[None] | None = None
         self._closing = False
         self._dropping: set[Replica] = set()
-        """Those that `drop` is closing."""
+        """The replicas that `drop` is closing."""
         self._resigned_at = float("-inf")
         self._told: set[ShardId] = set()
-        """Those whose damage was told."""
+        """The shards whose damage was reported."""
         self._repairs_told = 0
         self._leases_asked = 0
         self._rest = Rest(AT_REST_NS)
@@ -147,7 +147,7 @@ class Host:
 
     @property
     def live(self) -> list[Replica]:
-        """The same without those whose shard is a part of another one's that is here."""
+        """The replicas, except those whose shard was absorbed by another one that is here."""
         ended = {shard for replica in self._replicas.values() for shard in replica.descriptor.absorbed}
         return [replica for replica in self.replicas if replica.id not in ended]
 
@@ -172,7 +172,7 @@ class Host:
                 if not lone:
                     self.lost[descriptor.id] = error
                     continue
-                replica = self._over(descriptor, files, self._remains(descriptor, files))
+                replica = self._over(descriptor, files, self._salvager(descriptor, files))
             self._replicas[replica.id] = replica
             self._look_whether_kept(replica)
 
@@ -186,8 +186,8 @@ class Host:
                 one.close()
             raise
 
-    def _remains(self, descriptor: ShardDescriptor, files: ShardFiles) -> Callable[[], Opened]:
-        return lambda: files.open_remains(descriptor, self.node, self._clock.wall_us())
+    def _salvager(self, descriptor: ShardDescriptor, files: ShardFiles) -> Callable[[], Opened]:
+        return lambda: files.open_salvaged(descriptor, self.node, self._clock.wall_us())
 
     def _look_whether_kept(self, replica: Replica) -> None:
         if (why := replica.files.kept) is not None:
@@ -224,7 +224,7 @@ class Host:
         except DamageError:
             if not replica.only_copy:
                 raise
-            opened = await self._blocking.run(self._remains(descriptor, files))
+            opened = await self._blocking.run(self._salvager(descriptor, files))
         self._replicas[replica.id] = again = self._over(descriptor, files, lambda: opened)
         self._look_whether_kept(again)
         again.start()
@@ -262,7 +262,7 @@ class Host:
             self._changed(meta)
 
     def unwritten_bytes(self) -> int:
-        """What the replicas have accepted, and still have to write to the disk."""
+        """The bytes that the replicas have accepted, and still have to write to the disk."""
         return sum(replica.unwritten_bytes for replica in self._replicas.values())
 
     def damaged(self) -> dict[ShardId, DamageError]:
@@ -296,7 +296,7 @@ class Host:
         self._listeners.remove(listener)
 
     def listen_to_serving_terms(self, listener: Callable[[int], None]) -> None:
-        """Have `listener` called with each serving term that is younger than any before."""
+        """Have `listener` called with each leader term that is younger than any before."""
         self._serving_term_listeners.append(listener)
 
     def unlisten_to_serving_terms(self, listener: Callable[[int], None]) -> None:
@@ -304,7 +304,7 @@ class Host:
         self._serving_term_listeners.remove(listener)
 
     def hear_serving_term(self, serving_term: int) -> None:
-        """Somebody serves in this serving term, or did: older ones are over."""
+        """Note that a node leads in this leader term, or did: older terms are over."""
         if serving_term > self.serving_term:
             self.serving_term = serving_term
             for listener in list(self._serving_term_listeners):
@@ -384,19 +384,19 @@ class Host:
     @property
     def leads_voting(self) -> bool:
         """Whether every replica that votes here serves as leader, as far as it knows that it votes."""
-        return all(replica.leader_term for replica in self.live if self.node in replica.members.voters)
+        return all(replica.led_term for replica in self.live if self.node in replica.members.voters)
 
     @property
     def replaying(self) -> bool:
         """Whether a shard that only this node can lead is on its way to serve."""
-        waiting = (one for one in self.live if not one.leader_term and one.failure is None and one.damage is None)
+        waiting = (one for one in self.live if not one.led_term and one.failure is None and one.damage is None)
         return any(one.alone for one in waiting)
 
     @property
     def meta_leads(self) -> bool:
         """Whether the meta shard is here and serves as leader."""
         meta = self.find_meta()
-        return meta is not None and bool(meta.leader_term)
+        return meta is not None and bool(meta.led_term)
 
     @property
     def alone(self) -> bool:
@@ -404,7 +404,7 @@ class Host:
         return all(replica.alone for replica in self._replicas.values())
 
     def lease_until_us(self, now_us: int) -> int:
-        """Until when nobody else can serve: the meta shard's lease; 0: not now."""
+        """The end of the meta shard's lease, before which no other node can serve; 0 without a lease."""
         self._leases_asked += 1
         meta = self.find_meta()
         return 0 if meta is None else meta.lease_until_us(now_us)
@@ -447,7 +447,7 @@ class Host:
                 followers_too = owed >= 1
                 owed -= followers_too
                 for replica in list(self._replicas.values()):
-                    if followers_too or replica.leader_term:
+                    if followers_too or replica.led_term:
                         self._tick_one(replica)
                 ticks += 1
                 if ticks % EXPIRY_TICKS == 0:
@@ -456,7 +456,10 @@ class Host:
                     self._look_for_damage()
 
     def _look_for_damage(self) -> None:
-        """Give up a damaged meta shard at once: who mends others needs it. Not for ever, as all may be damaged."""
+        """Give up a damaged meta shard at once: the repair of other shards needs it.
+
+        Not for ever, as all may be damaged.
+        """
         for what in self.repaired[self._repairs_told :]:
             self._repairs_told += 1
             for logger in (log, error_log):
@@ -492,7 +495,7 @@ class Host:
         return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self._leases_asked)
 
     def _late_ms(self, before_ns: int, span_ms: int) -> float:
-        """By how much the end of a pause of `span_ms`, begun at `before_ns`, is late."""
+        """The milliseconds by which a pause of `span_ms`, begun at `before_ns`, ends late."""
         return (self._clock.monotonic_ns() - before_ns) / 1e6 - span_ms
 
     def _on_lost(self, node: NodeId) -> None:

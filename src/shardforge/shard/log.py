@@ -82,7 +82,7 @@ class ShardLog(Protocol):
         ...
 
     def sync(self) -> int:
-        """The same, for who may block."""
+        """Make the log durable, for callers that may block."""
         ...
 
     def begin_segment(self) -> None:
@@ -139,7 +139,7 @@ class MemoryLog:
         return 1 << 62
 
     def take_room(self, size: int) -> None:
-        """There is always enough."""
+        """Succeed: memory always has room."""
 
     def term(self, index: int) -> int | None:
         """The term of an entry or of the base."""
@@ -194,7 +194,7 @@ class MemoryLog:
         return self.last_index
 
     def begin_segment(self) -> None:
-        """There are no files."""
+        """Only sync: memory has no segment files."""
         self.sync()
 
     def truncate_prefix(self, index: int) -> None:
@@ -205,7 +205,7 @@ class MemoryLog:
             self._base = (index, term)
 
     def checks(self) -> Iterator[Check]:
-        """There are no files."""
+        """No checks: memory has no files."""
         return iter(())
 
     def crash(self) -> MemoryLog:
@@ -218,4 +218,4 @@ class MemoryLog:
         return log
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing: memory has nothing to release."""

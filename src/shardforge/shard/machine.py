@@ -32,22 +32,22 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
 
 STEP_BYTES = 4 << 20
-"""So much is written to the engine at once."""
+"""This many bytes are written to the engine at once."""
 STOPPED_SECONDS = 0.005
 """How often an engine that takes few writes, or none, is asked again."""
 
 _LAST: Final = object()
 
 Opened: TypeAlias = tuple[Engine, ShardLog]
-"""What `ShardFiles.open` gives, opened by somebody else."""
+"""An engine and a log as `ShardFiles.open` gives them, opened by the caller."""
 
 
 async def nothing_lost() -> None:
-    """Nobody serves here."""
+    """Do nothing: this is the callback while no leader term uses the replica."""
 
 
 class StateMachine:
-    """What one replica of a shard holds. It opens its files."""
+    """The state of one replica of a shard. It opens its files."""
 
     def __init__(
         self,
@@ -57,13 +57,13 @@ class StateMachine:
         opened: Opened | None = None,
     ) -> None:
         self.prepared: Prepared = nothing_prepared
-        """What whoever serves knows of intents here."""
+        """The leading node's knowledge of the intents here."""
         self.recover: Callable[[], Awaitable[None]] = nothing_lost
         """Has whoever serves learn again what leadership lost with it; awaited before anything is served."""
         self.cache = NewestCache(surroundings.cache_memory)
         self.gaps = Gaps()
         self.state = NOTHING_APPLIED
-        """The last entry applied, and how far the Runs of a serving term have come."""
+        """The last entry applied, and how far the Runs of a leader term have come."""
         self.cleared = 0
         """Entries applied that emptied spans."""
         self._promised = 0
@@ -113,11 +113,11 @@ class StateMachine:
 
     @property
     def unwritten_bytes(self) -> int:
-        """What it has accepted, and still has to write to the disk."""
+        """The bytes that the replica has accepted, and still has to write to the disk."""
         return self.statistics().get("memtable_bytes", 0) + self._promised
 
     def statistics(self) -> dict[str, int]:
-        """The engine's figures; none while it is being replaced, or closed."""
+        """The engine's metrics; none while it is being replaced, or closed."""
         return {} if self._installing or self._released else self.engine.statistics()
 
     def checks(self) -> Iterator[Check]:
@@ -164,7 +164,7 @@ class StateMachine:
     async def _carry_out_in_steps(
         self, application: Application, index: int, commands: Sequence[Command]
     ) -> list[Outcome]:
-        """The same, while others have their turns. Many megabytes are written on a thread, a step at a time."""
+        """Carry the commands out, yielding in between. Many megabytes are written on a thread, a step at a time."""
         if assembles(commands) or self.engine.has_large_values:  # a Resolve may read a large intent
             outcomes = await run_preemptible(self._compute, application, index, commands)
         else:

@@ -29,7 +29,7 @@ from shardforge.shard.consensus import (
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.machine import Opened, StateMachine
-from shardforge.shard.snapshot.staging import Staging
+from shardforge.shard.snapshot.staging import SnapshotStager
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 
@@ -53,7 +53,7 @@ class GroupMember(StateMachine, ABC):
         self._record_due = False
         self._telling: asyncio.TimerHandle | None = None
         """When the others are told what is committed."""
-        self._staging = Staging(descriptor.id, files, surroundings.blocking, surroundings.fetch)
+        self._staging = SnapshotStager(descriptor.id, files, surroundings.blocking, surroundings.fetch)
         state = found(self.engine, self._log, descriptor.voters)
         self.state = state
         members = membership_of(self.engine)
@@ -79,7 +79,7 @@ class GroupMember(StateMachine, ABC):
 
     @property
     def lead(self) -> NodeId | None:
-        """Who leads, as far as this replica knows."""
+        """The group's leader, as far as this replica knows."""
         return NodeId(self._node.lead) if self._node.lead else None
 
     @property
@@ -169,7 +169,7 @@ class GroupMember(StateMachine, ABC):
             self._begin_fetch(message)
             return
         if message.kind in _VOTES and not self.members.voters:
-            # It has no state yet. It may have been a voter, removed and made anew: a member of old that missed the
+            # It has no state yet. It may have been a voter, removed and made again: a member of old that missed the
             # removal must not win by its vote. Who is to vote was brought up to date before.
             return
         self._node.at(self._now_us()).step(message)

@@ -1,4 +1,4 @@
-"""What became of commands whose entries are in a state that another node has sent.
+"""The outcomes of commands whose entries are in a state that another node has sent.
 
 Nobody has applied them here, and applying them again could give another answer: a transaction's record would be there
 before it is written. What the state does not tell is UNKNOWN.

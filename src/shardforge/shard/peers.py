@@ -1,7 +1,7 @@
-"""What the shards of two nodes say to each other: the messages of one turn, in one frame a node.
+"""Sends the Raft messages of all shards: those of one loop iteration go in one frame to each node.
 
 A frame holds (shard, Raft message) pairs of one version of this layout. Frames may be lost or come twice: Raft bears
-both. Whoever sends within one turn of the event loop shares a frame, so heartbeats of all shards cost one.
+both. Whoever sends within one iteration of the event loop shares a frame, so heartbeats of all shards cost one.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ def decode_frame(frame: bytes) -> list[tuple[int, Message]]:
 
 
 class Outbox:
-    """Collects what all shards of a node send in one turn, and sends it by node."""
+    """Collects what all shards of a node send in one loop iteration, and sends it by node."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
         self._waiting: dict[int, list[Addressed]] = {}
 
     def add(self, shard: ShardId, messages: Sequence[Message]) -> None:
-        """Send messages with this turn's others."""
+        """Send messages with the others of this loop iteration."""
         waiting = self._waiting
         if not waiting:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -61,10 +61,10 @@ class NoPeers:
     """`ports.Network` of a node that is alone and stays so."""
 
     def set_address(self, node: NodeId, address: str) -> None:
-        """There is nobody to reach."""
+        """Do nothing: a lone node has nobody to reach."""
 
     def forget(self, node: NodeId) -> None:
-        """There is nobody to forget."""
+        """Do nothing: a lone node has nobody to forget."""
 
     def send(self, node: NodeId, frame: bytes) -> None:
         """The frame is lost."""
@@ -74,14 +74,14 @@ class NoPeers:
         return refused(NetworkError(f"node {node} cannot be reached: this node has no peers", "08006"))
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Nothing will arrive."""
+        """Ignore the handler: no frame will arrive."""
 
     def has_older_nodes(self) -> bool:
-        """There are no others."""
+        """False: there are no other nodes."""
         return False
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Nobody is connected."""
+        """Ignore the handler: no connection can be lost."""
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Nothing will arrive."""
+        """Ignore the handler: no call will arrive."""

@@ -53,7 +53,7 @@ class PendingCommit:
         self.floor = floor
         self.keys = keys
         self.intents = keys
-        """Those with an intent: all, unless some come in files."""
+        """The keys with an intent: all, unless some come in files."""
         self.files: Sequence[bytes] = ()
         """The first keys of the files, each of which has an intent (`command.PrepareFile`)."""
         self.timestamp = Timestamp(0)
@@ -66,11 +66,11 @@ class PendingCommit:
         self.committed = False
         self.orphan = False
         self.stranded = False
-        """Nobody can settle it before a restart."""
+        """Whether nobody can settle the commit before a restart."""
         self.resolve_first: Callable[[Collection[bytes]], None] | None = None
         """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
         self.places: Collection[bytes] = ()
-        """What its keys begin with, where they are so many that nobody should sort them."""
+        """The prefixes of its keys, where the keys are too many to sort."""
         self._sorted = ordered
         self._waiters: list[Callable[[], None]] = []
 

@@ -33,7 +33,7 @@ class Proposed(NamedTuple):
 
 
 class Proposals:
-    """What is queued, deferred, or in the log and not applied."""
+    """The proposals that are queued, deferred, or in the log and not applied."""
 
     __slots__ = ("_deferred", "_logged", "queued")
 
@@ -60,7 +60,7 @@ class Proposals:
         return found
 
     def next(self) -> tuple[list[Proposal], int]:
-        """What goes into the next entry, and its size: everything queued, up to a size, and a Split alone."""
+        """The proposals of the next entry, and its size: everything queued, up to a size, and a Split alone."""
         queued = self.queued
         size = 0
         for count, proposal in enumerate(queued):
@@ -105,11 +105,11 @@ class Proposals:
         return self._logged.get(index)
 
     def applied(self, index: int) -> bool:
-        """Whatever is at an index is applied: whether who proposed to have it there is still to be told."""
+        """Note that the entry at an index is applied. Return whether its proposer is still to be told."""
         return self._logged.pop(index, None) is not None
 
     def lose(self, *, queued: bool) -> None:
-        """Nobody here will learn what becomes of what is in the log, nor, if so, order what is queued."""
+        """Give up the logged proposals, whose outcomes nobody here will learn; with `queued`, the queued ones too."""
         lost = [proposal for proposed in self._logged.values() for proposal in proposed.proposals]
         self._logged.clear()
         if queued:

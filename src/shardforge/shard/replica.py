@@ -1,7 +1,7 @@
 """One copy of a shard on this node: its pump, and what it does as the leader.
 
 Beneath it are its place in the group (`member`) and what it holds (`machine`). Proposals queue up while the log's
-fdatasync is under way and for a few turns of the loop; then everything queued becomes one entry, one append, one
+fdatasync is under way and for a few iterations of the loop; then everything queued becomes one entry, one append, one
 fdatasync (group commit), which the followers' run beside. Committed entries are applied in order, each as one engine
 batch with the applied index in it; only then is a proposer told.
 
@@ -40,10 +40,10 @@ from shardforge.shard.command import (
     is_split,
     may_ingest,
 )
-from shardforge.shard.compaction import Tidying
+from shardforge.shard.compaction import Compactor
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles, fork
-from shardforge.shard.flushing import Flushing
+from shardforge.shard.flushing import Flusher
 from shardforge.shard.full_disk import lacks_room, stores_values
 from shardforge.shard.machine import STEP_BYTES, Opened
 from shardforge.shard.member import GroupMember
@@ -64,11 +64,11 @@ DEFER_SECONDS = 0.01
 """How long background commands wait for company."""
 GATHER_TURNS = 4
 GATHER_NS = 2_000_000
-"""How long the first command of an entry waits for others: so many turns of the loop, and no longer than this."""
+"""How long the first command of an entry waits for others: so many iterations of the loop, and no longer than this."""
 RUN_BYTES = 32 * 1024
 """Small commits of so many bytes in all are applied at once."""
 TURN_BYTES = 4 * 1024
-"""After entries of so many bytes the loop runs on. They may name 250 intents, each of which is read and written."""
+"""The pump yields after entries of this many bytes. They may name 250 intents, each of which is read and written."""
 FOREVER_US = 1 << 62
 
 
@@ -83,8 +83,8 @@ class Replica(GroupMember):
         opened: Opened | None = None,
     ) -> None:
         super().__init__(descriptor, files, surroundings, opened)
-        self.leader_term = 0
-        """The term in which this replica serves as leader; 0 while it must not."""
+        self.led_term = 0
+        """The Raft term in which this replica serves as leader; 0 while it must not."""
         self._proposals = Proposals()
         self._defer_timer: asyncio.TimerHandle | None = None
         self._wake: asyncio.Future[None] | None = None
@@ -92,9 +92,9 @@ class Replica(GroupMember):
         self._closing = self._check_due = False
         self._end: asyncio.Task[None] | None = None
         self._serving_waiters: list[asyncio.Future[None]] = []
-        self._flushing = Flushing(self, self._log, surroundings, lambda: not self.alone, self._wake_pump, self.fail)
-        self.compactions = Tidying(self, surroundings, self._flushing.failed, self._check_engine_soon)
-        self.repair = Repair(self, self._log, self._reader, surroundings, self._mended)
+        self._flushing = Flusher(self, self._log, surroundings, lambda: not self.alone, self._wake_pump, self.fail)
+        self.compactions = Compactor(self, surroundings, self._flushing.failed, self._check_engine_soon)
+        self.repair = Repair(self, self._log, self._reader, surroundings, self._repaired)
 
     # ---- proposing -------------------------------------------------------------------------------
 
@@ -127,7 +127,7 @@ class Replica(GroupMember):
             wake.set_result(None)
 
     def wake(self) -> None:
-        """There is something to do between two entries."""
+        """Wake the pump, which has something to do between two entries."""
         self._wake_pump()
 
     def _check_engine_soon(self) -> None:
@@ -148,14 +148,14 @@ class Replica(GroupMember):
         self._node.at(self._now_us())
         if inherits_us is not None:
             self._node.inherit(inherits_us)
-            self.leader_term = self.term  # what it has is all that there is (rule R6)
+            self.led_term = self.term  # what it has is all that there is (rule R6)
         elif self.alone:
             self._node.campaign()
         self._pump = asyncio.create_task(self._run(), name=f"shard-{self.id}")
 
     async def serving(self) -> None:
         """Return when the replica serves; raises 57P03 if it has stopped."""
-        while not self.leader_term:
+        while not self.led_term:
             if self.failure is not None:
                 raise ConsensusError(f"shard {self.id} has stopped: {self.failure}")
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -254,7 +254,7 @@ class Replica(GroupMember):
                     else:
                         await self._written_by(partial(self._take, last))
                     start += count
-                    if last.term != self.leader_term and node.is_leader:
+                    if last.term != self.led_term and node.is_leader:
                         await self._begin_serving()
                     unbroken += len(last.data)
                     if unbroken > TURN_BYTES or count > 1:
@@ -281,9 +281,9 @@ class Replica(GroupMember):
         return refuses is not None and self._proposals.refuse(refuses)
 
     async def _gather(self) -> None:
-        """Let the loop turn a little: what it brings meanwhile shares the entry, its sync and its messages.
+        """Yield a few times: what arrives meanwhile shares the entry, its sync and its messages.
 
-        Turns of a loop that has nothing else to do take microseconds, and those of a busy one bring company.
+        Iterations of a loop that has nothing else to do take microseconds, and those of a busy one bring more commands.
         """
         until_ns = self._clock.monotonic_ns() + GATHER_NS
         for _ in range(GATHER_TURNS):
@@ -416,7 +416,7 @@ class Replica(GroupMember):
         opened = await self._blocking.run(lambda: fork(self.files, found, self.engine))
         span, begins = found.child.span, found.leader == self._with.node
         clean = begins and not await run_preemptible(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
-        leads = clean and self.leader_term == entry.term
+        leads = clean and self.led_term == entry.term
         self._apply(entry, found)
         self.descriptor = found.parent
         self._record_due = True
@@ -437,7 +437,7 @@ class Replica(GroupMember):
         self._applied(application, outcomes, proposed)
 
     def _begun(self, entry: Entry) -> tuple[Application, Sequence[Command], Proposed | None]:
-        """What applies the entry, its commands, and what was proposed here at its place."""
+        """The entry's `Application`, its commands, and what was proposed here at its place."""
         index, term, data = entry.index, entry.term, entry.data
         proposed = self._proposals.at(index)
         application = self._application(term)
@@ -493,15 +493,15 @@ class Replica(GroupMember):
     # ---- leading ---------------------------------------------------------------------------------
 
     def lease_until_us(self, now_us: int) -> int:
-        """Until when, by the monotonic clock, this leader may answer reads alone; 0: not now."""
-        if not self.leader_term:
+        """The end of this leader's lease, by the monotonic clock, during which it reads alone; 0 without one."""
+        if not self.led_term:
             return 0
         if self.alone:
             return FOREVER_US
         return self._node.at(now_us).lease_until_us
 
     def _role_changed(self) -> None:
-        term = self.leader_term
+        term = self.led_term
         role = self._node.raft.role.name.lower().replace("_", "-")
         _log.info("shard %d: %s in term %d, leader %s", self.id, role, self.term, self.lead or "unknown")
         if term and not (self._node.is_leader and self._node.term == term):
@@ -509,20 +509,20 @@ class Replica(GroupMember):
         self._changed()
 
     async def _begin_serving(self) -> None:
-        """If an entry of the leader's own term is applied, everything before it is too: serve (rule R6)."""
+        """Begin to serve if an entry of the leader's own term is applied, and so everything before it (rule R6)."""
         term = self._node.term
         if self._log.term(self.applied) != term:
             return
         await self.recover()
         if not (self._node.is_leader and self._node.term == term):
             return
-        self.leader_term = term
+        self.led_term = term
         self._call_serving_waiters()
         self._changed()
 
     def _end_serving(self) -> None:
         """Leadership is lost: what is in the log may or may not be committed by the next leader."""
-        self.leader_term = 0
+        self.led_term = 0
         self._proposals.lose(queued=False)
         self._pins.close()
 
@@ -549,12 +549,12 @@ class Replica(GroupMember):
 
     @property
     def damage(self) -> DamageError | None:
-        """What is damaged of its files. It may go on all the same, until another replica takes its place."""
+        """The damage in the replica's files. It may go on all the same, until another replica takes its place."""
         if isinstance(self.failure, DamageError):
             return self.failure
         return self.engine.damage or self._log.damage or self.files.damage
 
-    def _mended(self) -> None:
+    def _repaired(self) -> None:
         """The engine is another one, and whole: whoever could not read the last one may try again."""
         self._flushing.installed()
         self._changed()
@@ -583,7 +583,7 @@ class Replica(GroupMember):
         if self.failure is not None:
             return
         self.failure = error
-        self.leader_term = 0
+        self.led_term = 0
         if self._defer_timer is not None:
             self._defer_timer.cancel()
         self._tell_no_more()

@@ -1,4 +1,4 @@
-"""Which shard a key or span belongs to: a bisection over the sorted starts of the shards.
+"""Finds the shard of a key or span, by bisection over the sorted starts of the shards.
 
 The map is replaced as a whole when a shard is split; readers hold no part of it across a wait, but ask again.
 """
@@ -13,7 +13,7 @@ from shardforge.shard.descriptor import ShardDescriptor, check_tiling
 
 
 class Routed(Protocol):
-    """What a map can point to: anything that stands for one shard."""
+    """The target of a map: anything that stands for one shard."""
 
     @property
     def descriptor(self) -> ShardDescriptor: ...
@@ -61,7 +61,7 @@ class Router(Generic[R]):
         )
 
     def walk(self, start: bytes, end: bytes) -> Iterator[tuple[R, bytes, bytes]]:
-        """As `shards_of`, each part by the map of the moment at which it is asked for."""
+        """Like `shards_of`, but each part is found by the map of the moment at which it is asked for."""
         while start < end:
             found = self.part(start, end)
             start = found[2]

@@ -11,7 +11,7 @@ _LOOKS_BEFORE_FULL = 8
 
 
 class Watch(Protocol):
-    """Who looks at a real disk; see `node.space`."""
+    """The watcher of a real disk; see `node.space`."""
 
     async def look(self, *, refused: bool = False) -> None:
         """Bring `NodeSpace` up to date. `refused`: a write has just found no room."""
@@ -27,7 +27,7 @@ class NodeSpace:
 
     def __init__(self) -> None:
         self.space = Space(Pressure.OK, 0, 0)
-        """As of the last look; its total is 0 where there is no disk."""
+        """The space as of the last check. Its total is 0 where there is no disk."""
         self.full = False
         self.watch: Watch | None = None
         self._until_look = 0

@@ -32,7 +32,7 @@ from shardforge.storage.engine import Engine, Write
 
 
 class Division(NamedTuple):
-    """What a Split makes of a shard."""
+    """The result of a Split."""
 
     parent: ShardDescriptor
     child: ShardDescriptor
@@ -42,7 +42,7 @@ class Division(NamedTuple):
 
     @property
     def batch(self) -> list[Write]:
-        """What the parent's batch has of it."""
+        """The split's writes in the parent's batch."""
         return [put_description(self.parent)]
 
     @property
@@ -52,7 +52,7 @@ class Division(NamedTuple):
 
 
 def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int, serving_term: int) -> Division | None:
-    """What the Split that is an entry's data makes of a shard; None: it is refused."""
+    """The result of the Split in an entry's data; None if it is refused."""
     (command,) = decode(data)
     assert isinstance(command, Split), "told by its first bytes"
     span = shard.span

@@ -1,4 +1,4 @@
-"""What the replicas of a node share: clock, threads, network, configuration, and who is told of changes."""
+"""The shared services of a node's replicas: clock, threads, network, configuration, and who is told of changes."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 
 
 class ReplicaOptions(NamedTuple):
-    """What the configuration says about every replica."""
+    """The settings of every replica."""
 
     flush_entries: int = 10_000
     log_entries_max: int = 100_000
     cache_bytes: int = 16 * 1024 * 1024
-    """Of all replicas of a node together."""
+    """The cache size of all replicas of a node together."""
     timing: Timing = Timing(25, 18, 2)
     piece_bytes: int = PIECE_BYTES
     """About how much of a snapshot is sent at a time."""
@@ -39,7 +39,7 @@ class ReplicaOptions(NamedTuple):
 
 
 class LogCounters:
-    """What the node's logs did so far."""
+    """The counters of the node's logs."""
 
     __slots__ = ("appends", "bytes", "entries", "merges", "splits", "sync_ns", "syncs")
 
@@ -54,7 +54,7 @@ class LogCounters:
 
 
 class Surroundings(NamedTuple):
-    """What all replicas of a node share."""
+    """The services that all replicas of a node share."""
 
     node: NodeId
     clock: Clock
@@ -77,5 +77,5 @@ class Surroundings(NamedTuple):
     their copies of the parent need its log."""
     disk: NodeSpace
     cache_memory: CacheMemory
-    """What the replicas' caches share."""
+    """The memory that the replicas' caches share."""
     decisions: Decisions

@@ -20,7 +20,7 @@ from shardforge.storage.engine import Outline
 
 STONES: Final = 32
 STONES_US: Final = 600_000_000
-"""So long a stone stays. RocksDB has compacted what lay around it by then, unless the shard was not flushed."""
+"""A stone stays for this long. RocksDB has compacted what lay around it by then, unless the shard was not flushed."""
 
 
 def is_stone(key: bytes, draw: int) -> bool:

@@ -98,7 +98,7 @@ def assembles(commands: Sequence[Command]) -> bool:
 
 
 def largest_value(writes: Sequence[KeyValue]) -> int:
-    """Its bytes; 0 where there is none."""
+    """The size of the largest value in bytes; 0 where there is none."""
     largest = 0
     for _, value in writes:
         if value is not None and len(value) > largest:

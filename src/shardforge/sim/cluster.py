@@ -17,11 +17,11 @@ from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.term import Serving
+from shardforge.node.term import TermRunner
 from shardforge.server.sessions import Sessions
 from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf
@@ -108,7 +108,7 @@ class SimNode:
         """
         self.id = NodeId(number)
         self.host: Host | None = None
-        self.serving: Serving | None = None
+        self.serving: TermRunner | None = None
         self.failures: list[str] = []
         """Replicas that stopped, and why."""
         self.key = ClusterKey()
@@ -132,7 +132,7 @@ class SimNode:
         offset_us = world.random.randrange(-WALL_JUMP_US_MAX, WALL_JUMP_US_MAX)
         self.clock = SimClock(world, self.id, rate, offset_us)
         self._network: SimNetwork | None = None
-        self._peering: Peering | None = None
+        self._peering: NodeAgent | None = None
         self._starts = 0
         self.sessions = self._new_sessions()
 
@@ -238,7 +238,7 @@ class SimNode:
         self._held = set(self._shards)
         host.listen_to_splits(lambda _, child: self._held.add(child.id))
         self.host = host
-        self._peering = Peering(
+        self._peering = NodeAgent(
             host,
             None,
             network,
@@ -248,7 +248,7 @@ class SimNode:
             lambda: self.serves,
             ClosedTimestamps(),
         )
-        self.serving = Serving(
+        self.serving = TermRunner(
             self._config,
             host,
             self._peering,

@@ -336,7 +336,7 @@ def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:
     if node.host is None:
         return False
     leaders = [
-        replica for other in others if other.host is not None for replica in other.host.replicas if replica.leader_term
+        replica for other in others if other.host is not None for replica in other.host.replicas if replica.led_term
     ]
     for leader in leaders:
         own = node.host.find(leader.id)

@@ -277,7 +277,7 @@ class DataDirectory:
         if self._read(self._node_file).get("founder", 1):
             self.write_own_ids(*self.own_ids)
 
-    def found_anew(self) -> None:
+    def found_new_cluster(self) -> None:
         """Make the node the only one known of a cluster with another id, to which nobody else belongs."""
         node, name, cluster_id = self.own_ids[0], self.identity.name, str(uuid.uuid4())
         self.write_own_ids(node, cluster_id)

@@ -1,4 +1,4 @@
-"""Work beside transactions that goes on for as long as a serving term."""
+"""Work beside transactions that goes on for as long as a leader term."""
 
 from __future__ import annotations
 

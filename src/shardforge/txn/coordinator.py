@@ -221,7 +221,7 @@ class Coordinator:
     def newest_now(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting; see `read_latest`."""
         participant = self.router.shard_of(key)
-        if key in participant.pending.by_key or not participant.replica.leader_term:
+        if key in participant.pending.by_key or not participant.replica.led_term:
             return None
         if not self._lease_held():
             return None
@@ -235,7 +235,7 @@ class Coordinator:
     ) -> list[tuple[bytes, bytes]] | None:
         """Up to `limit` of the newest committed rows of a span; None when they are not known without waiting."""
         participant, _, high = self.router.part(start, end)
-        if high < end or participant.remote is not None or not participant.replica.leader_term:
+        if high < end or participant.remote is not None or not participant.replica.led_term:
             return None
         if not self._lease_held():
             return None

@@ -9,7 +9,7 @@ A timestamp R is *resolved* when every commit at or below it is applied: it was 
 pending commit without a timestamp was left, and all pending commits with one were above it.
 
 Invariant: changes come in the order of (commit timestamp, key), each once, and none at or below a resolved timestamp
-that was told before. Holds for the serving term in which the feed was made.
+that was told before. Holds for the leader term in which the feed was made.
 """
 
 from __future__ import annotations

@@ -68,7 +68,7 @@ class FrozenReplica:
         self.lead: NodeId | None = None
         self.members = replica.members
         self.size_bytes = replica.size_bytes
-        self.leader_term = 1
+        self.led_term = 1
         self.index = replica.applied
         self.failure: Exception | None = None
 

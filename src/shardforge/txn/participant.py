@@ -62,7 +62,7 @@ class LedReplica(Protocol):
 
     cache: NewestCache
     descriptor: ShardDescriptor
-    leader_term: int
+    led_term: int
     failure: Exception | None
     prepared: Prepared
 
@@ -173,7 +173,7 @@ class Participant:
         self.remote = replica if isinstance(replica, RemoteReplica) else None
         self.local = self.remote is None
         self.closed = False
-        """Whether the serving term has ended: nothing more is ordered."""
+        """Whether the leader term has ended: nothing more is ordered."""
         self.drain_seconds = DRAIN_SECONDS
         """How long commits under way are waited for before the shard is split or led by another node (`splitting`)."""
         self.streams: set[TxnId] = set()
@@ -206,13 +206,13 @@ class Participant:
 
     @property
     def term(self) -> int:
-        """The term in which locks and pending commits are held, of a remote shard the serving term.
+        """The term in which locks and pending commits are held, of a remote shard the leader term.
 
         0 while nothing is served (rule R6).
         """
         if self.closed:
             return 0
-        return self.replica.leader_term if self.remote is None else self.remote.serving_term
+        return self.replica.led_term if self.remote is None else self.remote.serving_term
 
     def check_serving(self) -> None:
         """Raise ConsensusError 57P03 when the shard is not served at this moment."""
@@ -222,7 +222,7 @@ class Participant:
             raise ConsensusError(f"shard {self.replica.id} {why}", hint="Try again in a moment.")
 
     def lose(self) -> None:
-        """The serving term has ended, or the shard is led here no more.
+        """The leader term has ended, or the shard is led here no more.
 
         Whoever waits for a pending commit asks again.
         """
@@ -240,7 +240,7 @@ class Participant:
 
     def changed(self) -> None:
         """The replica here leads or does not, or is whole again."""
-        if not self.replica.leader_term:
+        if not self.replica.led_term:
             self.pending.clear()  # until `recover`, if it is led here again: whoever waits for a commit asks again
         elif not self.damaged:
             self._read_again()
@@ -320,7 +320,7 @@ class Participant:
         What is locked has no version here, and no commit under way.
         """
         outline, by_key = self._outline, self.pending.by_key
-        if outline is None or not self.replica.leader_term or by_key.has_any(keys):
+        if outline is None or not self.replica.led_term or by_key.has_any(keys):
             return ()
         free: list[bytes] = []
         for run in _runs(keys):

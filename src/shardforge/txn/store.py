@@ -68,7 +68,7 @@ SETTLE_SECONDS = 0.5
 """How long until what could not be settled is tried again."""
 
 NeighboursOf = Callable[[int], Neighbours]
-"""Those of a serving term."""
+"""Those of a leader term."""
 
 logger = logging.getLogger("shardforge.store")
 
@@ -81,7 +81,7 @@ def newest_cache_bytes(config: Config) -> int:
 
 
 class Store:
-    """A running store: one serving term. Made by `store_of`."""
+    """A running store: one leader term. Made by `store_of`."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Store:
         asynchronous: bool,
         transaction_memory: WriteMemory,
     ) -> None:
-        """`begun`: the shards that were led here when the serving term began in them.
+        """`begun`: the shards that were led here when the leader term began in them.
 
         `neighbours`: how shards that are not led here are reached; None where all of them are.
         """
@@ -105,7 +105,7 @@ class Store:
         self.serving_term = serving_term
         self._begun = set(begun)
         self.neighbours = None if neighbours is None else neighbours(serving_term)
-        self._term = host.meta.leader_term
+        self._term = host.meta.led_term
         self._blocking = blocking
         self.locks = LockTable()
         self.router = Router([self._participant(shard) for shard in shards])
@@ -142,7 +142,7 @@ class Store:
     def _participant(self, shard: ShardDescriptor) -> Participant:
         replica = self.host.find(shard.id)
         alone = self.neighbours is None or self.host.alone
-        if replica is not None and (alone or (replica.leader_term and shard.id in self._begun)):
+        if replica is not None and (alone or (replica.led_term and shard.id in self._begun)):
             return self._local(replica)
         return self._remote(shard)
 
@@ -162,12 +162,12 @@ class Store:
 
     @property
     def stands(self) -> bool:
-        """Whether the serving term goes on: this node leads the meta shard, and what it led of the others."""
+        """Whether the leader term goes on: this node leads the meta shard, and what it led of the others."""
         host, meta = self.host, self.host.find_meta()
-        if meta is None or host.serving_term != self.serving_term or meta.leader_term != self._term:
+        if meta is None or host.serving_term != self.serving_term or meta.led_term != self._term:
             return False
         return all(
-            one.replica.leader_term
+            one.replica.led_term
             or one.remote is not None
             or (one.replica.failure is not None and host.alone and host.find(one.replica.id) is one.replica)
             for one in self.participants
@@ -181,7 +181,7 @@ class Store:
                 participant.changed()
 
     def _deposed(self, serving_term: int) -> None:
-        """A younger serving term has begun somewhere: nothing more is ordered in this one."""
+        """A younger leader term has begun somewhere: nothing more is ordered in this one."""
         if serving_term > self.serving_term:
             for participant in self.participants:
                 participant.closed = True
@@ -193,7 +193,7 @@ class Store:
             self._admit(parent.id, self._participant(child.descriptor))
 
     def admit(self, parent: ShardId, child: ShardDescriptor) -> None:
-        """Route a new shard's keys to it: wherever it is led, the serving term begins in it first."""
+        """Route a new shard's keys to it: wherever it is led, the leader term begins in it first."""
         self._admit(parent, self._remote(child))
 
     def _admit(self, parent: ShardId, participant: Participant) -> None:
@@ -206,8 +206,8 @@ class Store:
         """A shard that was led by another node is led here now. Nothing is under way in it. Raises ConsensusError."""
         await begin_here(replica, self.serving_term)
         after = self._local(replica)
-        await recover_commits(after, self._blocking)  # what older serving terms prepared may not be known yet
-        if not replica.leader_term:
+        await recover_commits(after, self._blocking)  # what older leader terms prepared may not be known yet
+        if not replica.led_term:
             replica.recover = nothing_lost
             raise ConsensusError(f"shard {replica.id} is led by another node again")
         self._begun.add(replica.id)
@@ -242,7 +242,7 @@ class Store:
         self._let_go(before)
 
     async def attach(self, participant: Participant) -> None:
-        """Let the serving term begin in a remote shard, and then transactions in, unless it is led here first."""
+        """Let the leader term begin in a remote shard, and then transactions in, unless it is led here first."""
         remote = participant.remote
         assert remote is not None, "it is led by another node"
         await self._know_fate(remote.id)
@@ -263,7 +263,7 @@ class Store:
             await self._settle(remote.descriptor)
 
     async def _settle(self, shard: ShardDescriptor) -> None:
-        """What older serving terms left in a shard half done, as soon as all that takes part in it can be reached."""
+        """What older leader terms left in a shard half done, as soon as all that takes part in it can be reached."""
         while True:
             try:
                 await self._settle_rows(shard)
@@ -275,7 +275,7 @@ class Store:
                 return
 
     async def _know_fate(self, shard: ShardId) -> None:
-        """Return when it is known whether a shard became a part of another in an older serving term."""
+        """Return when it is known whether a shard became a part of another in an older leader term."""
         row = self.rows.get(shard)
         if row is None or not row.merging:
             return
@@ -289,7 +289,7 @@ class Store:
             heirs = [one for one in self.participants if one.replica.id == row.heir]
 
     def _learn(self, parent: ShardDescriptor) -> None:
-        """Learn of shards that an older serving term split or merged, and could not write down any more."""
+        """Learn of shards that an older leader term split or merged, and could not write down any more."""
         for row in list(self.rows.values()):
             gone = row.heir == parent.id and row.merging and ended(row, parent)
             if gone and any(row.id == one.replica.id for one in self.participants):
@@ -357,7 +357,7 @@ class Store:
             raise ConsensusError(f"what shard {shard} is now is still to be written down", hint="Try again.")
 
     async def _settle_rows(self, parent: ShardDescriptor) -> None:
-        """Write down what an older serving term was splitting from a shard, or making a part of it."""
+        """Write down what an older leader term was splitting from a shard, or making a part of it."""
         async with self.reshaping:
             for row in [row for row in self.rows.values() if not row.settled]:
                 if row.heir == parent.id and ended(row, parent):
@@ -370,7 +370,7 @@ class Store:
                     await self.forget_row(row.id)
 
     def carry_out(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Begin work that ends with the serving term, and not with whoever waits for it."""
+        """Begin work that ends with the leader term, and not with whoever waits for it."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._carried_out)
@@ -425,7 +425,7 @@ class Store:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def metrics(self) -> Metrics:
-        """Figures of this serving term for monitoring; the node adds what exists without one."""
+        """Figures of this leader term for monitoring; the node adds what exists without one."""
         commits = {shard.replica.id: list(shard.pending.commits.values()) for shard in self.participants}
         every_commit = [commit for found in commits.values() for commit in found]
         prepared = [commit for commit in every_commit if commit.orphan or commit.values is not None]
@@ -519,13 +519,13 @@ async def store_of(
 ) -> Store:
     """A store over a host that leads the meta shard, with its background work begun.
 
-    Raises: ConsensusError when leadership is lost on the way, or a younger serving term is heard of.
+    Raises: ConsensusError when leadership is lost on the way, or a younger leader term is heard of.
     """
     serving_term = await new_serving_term(host.meta)
     if serving_term < host.serving_term:
         raise ConsensusError("another node serves, or will")
     host.hear_serving_term(serving_term)
-    led = [replica for replica in host.replicas if replica.leader_term]
+    led = [replica for replica in host.replicas if replica.led_term]
     begun = await asyncio.gather(*(begin_here(replica, serving_term) for replica in led), return_exceptions=True)
     for failure in begun:
         if failure is not None:

@@ -220,7 +220,7 @@ class Transaction:
             self.reads.keys[key] = None
         router = self._coordinator.router
         participant = router.shard_of(key)
-        slowly = key in participant.pending.by_key or not participant.replica.leader_term
+        slowly = key in participant.pending.by_key or not participant.replica.led_term
         if not slowly:
             try:
                 return participant.read_now(key, timestamp)
@@ -329,7 +329,7 @@ class Transaction:
             if not locks.has_any(wanted):  # what it has written is among them
                 with suppress(DamageError):
                     new = participant.lock_new(wanted, self.id, strength)
-            held = HeldLock(strength, Timestamp(0), participant, participant.replica.leader_term)
+            held = HeldLock(strength, Timestamp(0), participant, participant.replica.led_term)
             if self._savepoints:
                 self.lock_log += [(key, None) for key in new]
             locks.set_all(new, held)
@@ -346,7 +346,7 @@ class Transaction:
 
     def _lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         participant = self._coordinator.router.shard_of(key)
-        term = participant.replica.leader_term
+        term = participant.replica.led_term
         if not term or key in participant.pending.by_key or self._is_intent(key):
             return None
         try:

@@ -140,7 +140,7 @@ async def test_deletes_go_on_after_a_flush_that_found_no_room(tmp_path: Path) ->
             await commit(store, b"h gone", None)
             assert await store.coordinator.read_latest(b"h gone") is None
             assert await store.coordinator.read_latest(b"h kept") == value
-            assert replica.leader_term, "it went on without a stop"
+            assert replica.led_term, "it went on without a stop"
 
 
 async def test_a_value_that_finds_no_room_in_the_log_is_refused_and_keeps_nobody_waiting(tmp_path: Path) -> None:

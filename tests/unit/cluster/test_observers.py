@@ -8,7 +8,7 @@ from shardforge.cluster.goal import Goal, next_step
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import DRAINING, Member, admit, decommissioned, drained
 from shardforge.cluster.placement import ShardState, View, shard_goal
-from shardforge.cluster.status import NodeFigures, ShardFigures, document
+from shardforge.cluster.status import NodeStatus, ShardStatus, document
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.membership.join import JoinRequest
@@ -94,11 +94,11 @@ def test_requests_and_address_books_of_earlier_versions_know_no_observers():
 
 
 def test_the_status_counts_voters_only():
-    def figures(alive: set[int]) -> list[NodeFigures]:
-        return [NodeFigures(m, m.id in alive, m.id == 1, 1, 0, 0.0, 0.0) for m in FOUR]
+    def figures(alive: set[int]) -> list[NodeStatus]:
+        return [NodeStatus(m, m.id in alive, m.id == 1, 1, 0, 0.0, 0.0) for m in FOUR]
 
     def described(state: ConfState, alive: set[int]) -> dict[str, object]:
-        shard = ShardFigures(ShardId(0), Span(b"", b"\xff"), NodeId(1), 2, 9, 9, state, {}, 0)
+        shard = ShardStatus(ShardId(0), Span(b"", b"\xff"), NodeId(1), 2, 9, 9, state, {}, 0)
         return document("c", "id", NodeId(1), figures(alive), [shard], FACTOR, [])
 
     whole = described(SHARD, {1, 2, 3})
@@ -106,6 +106,6 @@ def test_the_status_counts_voters_only():
     assert [node["observer"] for node in whole["nodes"]] == [False, False, False, True]  # type: ignore[attr-defined]
     assert described(SHARD, {1, 2, 4})["under_replicated_shards"] == 1
     assert described(SHARD, {1, 4})["unavailable_shards"] == 1
-    one = ShardFigures(ShardId(0), Span(b"", b"\xff"), NodeId(1), 2, 9, 9, ConfState(voters=(1,), learners=(4,)), {}, 0)
-    lone = [NodeFigures(m, True, m.id == 1, 1, 0, 0.0, 0.0) for m in (VOTERS[0], OBSERVER)]
+    one = ShardStatus(ShardId(0), Span(b"", b"\xff"), NodeId(1), 2, 9, 9, ConfState(voters=(1,), learners=(4,)), {}, 0)
+    lone = [NodeStatus(m, True, m.id == 1, 1, 0, 0.0, 0.0) for m in (VOTERS[0], OBSERVER)]
     assert document("c", "id", NodeId(1), lone, [one], FACTOR, [])["under_replicated_shards"] == 0

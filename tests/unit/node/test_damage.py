@@ -56,4 +56,4 @@ async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
     assert node.host is not None
     await until(lambda: all(replica.damage is None for replica in node.host.replicas))
     assert node.instance is served, "it goes on leading"
-    assert node.host.find(META_SHARD).leader_term
+    assert node.host.find(META_SHARD).led_term

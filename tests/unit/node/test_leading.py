@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from shardforge.node import leadership
-from shardforge.node.leadership import Leading
+from shardforge.node.leadership import LeadershipWatcher
 from shardforge.shard.host import Host
 from tests.peers import until
 
@@ -21,7 +21,7 @@ class Leadership:
         self.leads_voting = False
         self.replaying = False
         self.meta_leads = False
-        self.leader_term = 0
+        self.led_term = 0
         self.draws = 0
         self._listener: Callable[[Any], None] = lambda _replica: None
 
@@ -44,7 +44,7 @@ class Leadership:
 
     def become(self, *, leader: bool) -> None:
         self.leads_voting = self.meta_leads = leader
-        self.leader_term = int(leader)
+        self.led_term = int(leader)
         self._listener(None)
 
     def resign_where_damaged(self) -> None:
@@ -76,7 +76,7 @@ class Work:
 
 
 class ServingTerms:
-    """A `Leading` over a leadership, and the serving terms that it made."""
+    """A `LeadershipWatcher` over a leadership, and the serving terms that it made."""
 
     def __init__(self) -> None:
         self.made: list[Work] = []
@@ -84,7 +84,7 @@ class ServingTerms:
         self.began_once = asyncio.Event()
         self.host = Leadership()
         self.on_made: Callable[[], None] = lambda: None
-        self.leading: Leading[Work] = Leading(
+        self.leading: LeadershipWatcher[Work] = LeadershipWatcher(
             cast("Host", self.host),
             self._begin,
             lambda _work: self.began.set(),

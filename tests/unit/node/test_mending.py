@@ -10,7 +10,7 @@ import pytest
 from shardforge.cluster.leaders import Transfer
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
-from shardforge.node.controller.replacement import Mending
+from shardforge.node.controller.replacement import ReplicaReplacer
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import ShardDescriptor, Span
@@ -58,6 +58,6 @@ def test_the_next_step(
     sight = ShardSight(DESCRIPTOR, members, NodeId(1), 1, 100, 100, match, False, 0, None)
     steps: Any = Steps()
     said = {NodeId(node): {SHARD: "000009.sst"} for node in damaged}
-    mending = Mending(steps, steps)
+    mending = ReplicaReplacer(steps, steps)
     assert asyncio.run(mending.look({SHARD: sight}, said, {SHARD: {NodeId(n) for n in working}})) == {SHARD}
     assert steps.taken == step

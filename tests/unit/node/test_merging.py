@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.merges import Merging
+from shardforge.node.controller.merges import ShardMerger
 from shardforge.node.controller.overview import ShardSight
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
@@ -53,7 +53,7 @@ class Watch:
     def __init__(self, after: int = 60, least: int = 1) -> None:
         config = Config().sharding
         self.store = FakeStore()
-        self.merging = Merging(
+        self.merging = ShardMerger(
             cast("Store", self.store),
             cast("Clock", None),
             replace(config, merge_after_sec=after, initial_shard_count=least),

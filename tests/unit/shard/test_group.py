@@ -83,7 +83,7 @@ class Group:
     async def leader(self, shard: int = 1, *, among: set[int] | None = None) -> Replica:
         return await until(
             lambda: next(
-                (r for node in among or set(self.hosts) if (r := self.replica(node, shard)).leader_term),
+                (r for node in among or set(self.hosts) if (r := self.replica(node, shard)).led_term),
                 None,
             )
         )
@@ -92,7 +92,7 @@ class Group:
         while True:
             leader = await self.leader(among=among)
             outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-            command = Commit(TxnId(number), Timestamp(number), leader.leader_term, [(KEY, b"%d" % number)])
+            command = Commit(TxnId(number), Timestamp(number), leader.led_term, [(KEY, b"%d" % number)])
             leader.propose(command, outcome.set_result)
             if await asyncio.wait_for(outcome, 5) is Outcome.APPLIED:
                 return
@@ -243,12 +243,12 @@ async def test_a_minority_acknowledges_nothing_and_its_lease_ends(group: Group):
     others = {1, 2, 3} - {cut}
     group.fabric.isolate(NodeId(cut))
     outcomes: list[Outcome] = []
-    old.propose(Commit(TxnId(2), Timestamp(2), old.leader_term, [(KEY, b"lost")]), outcomes.append)
+    old.propose(Commit(TxnId(2), Timestamp(2), old.led_term, [(KEY, b"lost")]), outcomes.append)
     await group.leader(among=others)
     clock = SystemClock()
     assert old.lease_until_us(clock.monotonic_ns() // 1000) < clock.monotonic_ns() // 1000
     await group.write(3, among=others)
-    await until(lambda: not old.leader_term or None)
+    await until(lambda: not old.led_term or None)
     assert outcomes == [Outcome.UNKNOWN]
     group.fabric.cut.clear()
     await group.settled(b"3")
@@ -268,7 +268,7 @@ async def test_a_newcomer_gets_a_snapshot_then_a_vote(group: Group):
     await until(lambda: group.replica(2).members.voters == (1, 2) or None)
     await group.write(10)
     leader.hand_over(NodeId(2))
-    await until(lambda: group.replica(2).leader_term or None)
+    await until(lambda: group.replica(2).led_term or None)
     await group.write(11, among={2})
     await group.settled(b"11")
 
@@ -321,7 +321,7 @@ async def test_a_leader_says_what_its_own_log_has_before_a_majority_does(group: 
     group.fabric.isolate(leader.lead)
     stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     outcomes: list[Outcome] = []
-    command = Commit(TxnId(2), Timestamp(2), leader.leader_term, [(KEY, b"2")])
+    command = Commit(TxnId(2), Timestamp(2), leader.led_term, [(KEY, b"2")])
     leader.propose(command, outcomes.append, lambda: stored.set_result(None))
     await asyncio.wait_for(stored, 5)
     assert not outcomes

@@ -47,7 +47,7 @@ async def ordered(group: Group, command: Command) -> Outcome:
 async def send(group: Group, timestamp: int = 7) -> int:
     parts = pieces(timestamp)
     for number, data in enumerate(parts):
-        term = (await group.leader()).leader_term
+        term = (await group.leader()).led_term
         assert await ordered(group, Piece(term, FIRST, number, data)) is Outcome.APPLIED
     return len(parts)
 
@@ -65,7 +65,7 @@ async def test_nobody_sees_a_file_before_it_is_whole_and_then_all_replicas_have_
     count = await send(group)
     assert [rows(group, node) for node in (1, 2, 3)] == [0, 0, 0]
     leader = await group.leader()
-    assert await ordered(group, Ingest(leader.leader_term, FIRST, LAST, count)) is Outcome.APPLIED
+    assert await ordered(group, Ingest(leader.led_term, FIRST, LAST, count)) is Outcome.APPLIED
     await until(lambda: all(rows(group, node) == 500 and not left(group, node) for node in (1, 2, 3)) or None)
 
 
@@ -74,7 +74,7 @@ async def test_a_crash_at_any_entry_leaves_the_whole_file_or_nothing(group):
     count = await send(group)
     group.crash(3)
     leader = await group.leader()
-    await ordered(group, Ingest(leader.leader_term, FIRST, LAST, count))
+    await ordered(group, Ingest(leader.led_term, FIRST, LAST, count))
     for number in range(1, 40):  # the logs are cut: the third node gets the state
         await group.write(number)
     assert rows(group, leader._with.node) == 500
@@ -97,21 +97,21 @@ async def test_a_snapshot_between_two_pieces_brings_those_that_came_before(group
     follower = next(node for node in (1, 2, 3) if node != leader._with.node)
     group.crash(follower)
     for number, data in enumerate(parts[:-1]):
-        await ordered(group, Piece(leader.leader_term, FIRST, number, data))
+        await ordered(group, Piece(leader.led_term, FIRST, number, data))
     for number in range(1, 40):
         await group.write(number)
     group.open(follower, [leader.descriptor])
     await group.settled(b"39")
     leader = await group.leader()
-    await ordered(group, Piece(leader.leader_term, FIRST, len(parts) - 1, parts[-1]))
-    assert await ordered(group, Ingest(leader.leader_term, FIRST, LAST, len(parts))) is Outcome.APPLIED
+    await ordered(group, Piece(leader.led_term, FIRST, len(parts) - 1, parts[-1]))
+    assert await ordered(group, Ingest(leader.led_term, FIRST, LAST, len(parts))) is Outcome.APPLIED
     await until(lambda: rows(group, follower) == 500 or None)
 
 
 @given_by(run, 1)
 async def test_what_was_given_up_goes_with_its_span_and_is_not_linked(group):
     count = await send(group)
-    term = (await group.leader()).leader_term
+    term = (await group.leader()).led_term
     assert await ordered(group, Ingest(term + 1, FIRST, LAST, count)) is Outcome.REFUSED
     assert await ordered(group, Ingest(term, FIRST, LAST, count + 1)) is Outcome.REFUSED
     assert left(group, 1) == count
@@ -126,12 +126,12 @@ async def test_who_knew_that_there_was_no_row_learns_of_it(group):
     replica = await group.leader()
     replica.cache.fill(KEYS[3], (0, None), replica.cache.writes)
     count = await send(group)
-    await ordered(group, Ingest(replica.leader_term, FIRST, LAST, count))
+    await ordered(group, Ingest(replica.led_term, FIRST, LAST, count))
     assert replica.cache.get(KEYS[3]) is None
 
 
 async def prepare(group: Group, txn: TxnId) -> int:
-    parts, term = pieces(7), (await group.leader()).leader_term
+    parts, term = pieces(7), (await group.leader()).led_term
     command = PrepareFile(txn, Timestamp(7), Timestamp(6), term, FIRST, FIRST, LAST, len(parts))
     assert await ordered(group, command) is Outcome.APPLIED
     for number, data in enumerate(parts):

@@ -292,7 +292,7 @@ def test_a_slow_reader_of_a_replica_that_is_nowhere_else_is_told_to_retry(tmp_pa
 @given_by(_on_store)
 async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Store) -> None:
     right = store.router.shards[1].replica
-    term = right.leader_term
+    term = right.led_term
     await _merge_them(store)
     outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     stale = Commit(TxnId(5), Timestamp(5), term, ((HIGH, b"lost"),))

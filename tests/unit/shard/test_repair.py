@@ -30,7 +30,7 @@ def flip(path: Path, at: int) -> None:
 async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(group: Group):
     await group.write(1)
     leader = await group.leader()
-    term, key = leader.leader_term, next(iter(leader.engine.pairs.keys()))
+    term, key = leader.led_term, next(iter(leader.engine.pairs.keys()))
     leader.engine.spoiled = frozenset((key,))
     with pytest.raises(DamageError):
         leader.engine.get(key)
@@ -38,7 +38,7 @@ async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(grou
         await group.write(number)
     await until(lambda: leader.damage is None or None)
     assert leader.engine.get(key) is not None
-    assert leader.leader_term == term
+    assert leader.led_term == term
     await group.write(40)
     await group.settled(b"40")
     assert [dict(group.replica(node).engine.pairs) for node in (2, 3)] == [dict(group.replica(1).engine.pairs)] * 2
@@ -48,7 +48,7 @@ async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(grou
 async def test_commits_that_rest_on_damaged_data_are_told_what_became_of_them(group: Group):
     await group.write(1)
     leader = await group.leader()
-    term = leader.leader_term
+    term = leader.led_term
     leader.engine.spoiled, leader.engine.compacted_damage = frozenset((mvcc.APPLIED_KEY,)), True
     outcomes: list[Outcome] = []
     anchor = TxnId(99)
@@ -59,7 +59,7 @@ async def test_commits_that_rest_on_damaged_data_are_told_what_became_of_them(gr
     leader.propose(Commit(TxnId(10), Timestamp(10), term - 1, [(KEY, b"10")]), outcomes.append)
     await until(lambda: len(outcomes) == 9 or None)
     assert outcomes == [Outcome.APPLIED] * 8 + [Outcome.REFUSED]
-    assert (leader.failure, leader.damage, leader.leader_term) == (None, None, term)
+    assert (leader.failure, leader.damage, leader.led_term) == (None, None, term)
     await group.settled(b"9")
 
 
@@ -68,11 +68,11 @@ async def test_a_damaged_log_begins_anew_behind_the_data(group: Group):
     for number in range(1, 4):
         await group.write(number)
     leader = await group.leader()
-    term = leader.leader_term
+    term = leader.led_term
     leader._log.damage = DamageError("the log is damaged")
     await until(lambda: leader.damage is None or None)
     assert leader.first_index > 3
-    assert leader.leader_term == term
+    assert leader.led_term == term
     await group.write(4)
     await group.settled(b"4")
 

@@ -330,7 +330,7 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
     assert isinstance(replica.failure, EngineError)
     assert not replica.is_leader, "who asks for the leader is sent to one that works"
     async with asyncio.timeout(10):
-        while (again := store.host.find(replica.id)) is replica or not again.leader_term:  # noqa: ASYNC110
+        while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert mvcc.newest(again.engine, A).value == b"kept"
     assert not store.stands, "another serving term begins with the new replica"
@@ -422,7 +422,7 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
                 await asyncio.sleep(0.01)
         assert store.host.find(replica.id) is replica, "it is the only copy, so it is not given up"
     async with asyncio.timeout(10):
-        while (again := store.host.find(replica.id)) is replica or not again.leader_term:  # noqa: ASYNC110
+        while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert mvcc.newest(again.engine, A).value in (b"kept", b"lost, or not")
     await store.close()
@@ -438,7 +438,7 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
         raise EngineError("Input/output error")
 
     async def test() -> None:
-        attempts = reopening.Reopening(SystemClock(), reopen, lambda replica, damage: given_up.append(damage))
+        attempts = reopening.Reopener(SystemClock(), reopen, lambda replica, damage: given_up.append(damage))
         replica = SimpleNamespace(id=1, only_copy=False)
         attempts.consider(replica, AssertionError("our mistake"))
         assert not attempts._tasks

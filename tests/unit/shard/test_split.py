@@ -72,7 +72,7 @@ async def _split(store: Store, shard: int = 1, at: bytes = CUT, child: int = CHI
         replica = store.host.find(ShardId(shard))
         assert replica is not None
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        term = replica.leader_term
+        term = replica.led_term
         replica.propose(Split(ShardId(child), at, epoch, NODE, term, store.serving_term), done.set_result)
         await done
         return replica.descriptor
@@ -201,7 +201,7 @@ async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(stor
     assert child is not None
     assert mvcc.read(child.engine, HIGH, past) == b"2"
     assert not list(parent.engine.scan(b"v" + CUT, b"w"))
-    assert child.leader_term == FIRST
+    assert child.led_term == FIRST
     await _put(store, (LOW, b"5"), (HIGH, b"6"))
     await _split(store, CHILD, b"h\x00\x31", 8)
     assert await _get(store, LOW, HIGH) == [b"5", b"6"]
@@ -267,7 +267,7 @@ async def test_what_was_meant_for_the_shard_before_it_was_split_is_refused(store
     parent = store.host.find(ShardId(1))
     assert parent is not None
     outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-    stale = Commit(TxnId(5), Timestamp(5), parent.leader_term, ((HIGH, b"lost"),))
+    stale = Commit(TxnId(5), Timestamp(5), parent.led_term, ((HIGH, b"lost"),))
     parent.propose(stale, outcome.set_result)
     assert await outcome is Outcome.REFUSED
 

@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
-from shardforge.node.follower_reads import Following, closing
+from shardforge.node.follower_reads import FollowerReads, closing
 from shardforge.server.follower import LEVEL, READ_ONLY, level_for
 from shardforge.shard.application import Application
 from shardforge.shard.command import Clear, Collect
@@ -124,12 +124,12 @@ def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) ->
     on_three(body)
 
 
-def following_of(node: Node) -> Following:
+def following_of(node: Node) -> FollowerReads:
     assert node.serving is not None
     return node.serving.following
 
 
-async def caught_up(following: Following, level: str) -> None:
+async def caught_up(following: FollowerReads, level: str) -> None:
     """Return when what was committed until now can be read."""
     asked_us = following._clock.monotonic_ns() // 1000
     async with asyncio.timeout(10):

@@ -81,13 +81,13 @@ def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
 @given_by(on_store)
 async def test_the_record_stays_while_a_shard_with_intents_is_not_led_here(store: Store) -> None:
     home, far, commit = await committed_orphan(store)
-    term = far.replica.leader_term
+    term = far.replica.led_term
     far.pending.clear()
-    far.replica.leader_term = 0
+    far.replica.led_term = 0
     await store.resolver.settle(TXN, ANCHOR)
     await store.resolver.settle_all()
     assert record_of(home.replica.engine, ANCHOR, TXN) is not None
-    far.replica.leader_term = term
+    far.replica.led_term = term
     assert far.pending.add(commit)
     await store.resolver.settle_all()
     assert record_of(home.replica.engine, ANCHOR, TXN) is None

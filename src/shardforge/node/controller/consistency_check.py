@@ -140,7 +140,7 @@ class Verification:
     async def _led(self, shard: ShardId) -> dict[str, Any]:
         """How the replicas of a shard compare that is led here."""
         replica = self._host.find(shard)
-        if replica is None or not replica.leader_term:
+        if replica is None or not replica.led_term:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         found = await self._compare(replica)
         if not found["equal"]:
@@ -211,9 +211,9 @@ class Verification:
 
     async def _drive(self, replica: Replica, index: int) -> None:
         """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
-        term = replica.leader_term
+        term = replica.led_term
         while replica.applied < index:
-            if not term or replica.leader_term != term:
+            if not term or replica.led_term != term:
                 raise ConsensusError(f"shard {replica.id} has another leader now", hint="Try again in a moment.")
             await replica.drain()
 

@@ -1,6 +1,6 @@
 """The cluster's controller, on the leading node: it asks every node how it is, and moves replicas step by step.
 
-Runs for one serving term. It holds no decision of its own: `cluster.members` says who belongs, `cluster.goal` what to
+Runs for one leader term. It holds no decision of its own: `cluster.members` says who belongs, `cluster.goal` what to
 do next for each shard; this asks, writes rows and proposes. Every round begins from what the nodes say now, so a round
 that was cut short is taken up by the next one, here or at the next leading node.
 """
@@ -34,12 +34,12 @@ from shardforge.cluster.placement import View
 from shardforge.cluster.plan import History, Settings, plan_of
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.node.agent import CREATE, DROP, REPORT, Peering
-from shardforge.node.controller.merges import Merging
+from shardforge.node.agent import CREATE, DROP, REPORT, NodeAgent
+from shardforge.node.controller.merges import ShardMerger
 from shardforge.node.controller.overview import ShardSight, overview
-from shardforge.node.controller.replacement import Damaged, Mending
+from shardforge.node.controller.replacement import Damaged, ReplicaReplacer
 from shardforge.node.controller.shard_moves import ShardMoves
-from shardforge.node.controller.splits import Splitting
+from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import (
     AddressBook,
@@ -83,13 +83,13 @@ def described(change: ConfChange) -> str:
 
 
 class ClusterController:
-    """Looks after the cluster during one serving term."""
+    """Looks after the cluster during one leader term."""
 
     def __init__(
         self,
         host: Host,
         network: Network,
-        peering: Peering,
+        peering: NodeAgent,
         store: Store,
         clock: Clock,
         leaders: ShardLeaders,
@@ -100,10 +100,10 @@ class ClusterController:
     ) -> None:
         self.history = History(settings.rest_seconds)
         self.moves = ShardMoves(self, store, clock, leaders)
-        self.splitting: Splitting | None = None
+        self.splitting: ShardSplitter | None = None
         """The splitter of shards in this leader term."""
-        self._mending = Mending(self, leaders)
-        self.merging: Merging | None = None
+        self._replacer = ReplicaReplacer(self, leaders)
+        self.merging: ShardMerger | None = None
         """The merger of shards in this leader term."""
         self.members: list[Member] = []
         self.reports: dict[NodeId, NodeReport] = {}
@@ -126,7 +126,7 @@ class ClusterController:
         self._repairs_told: dict[NodeId, list[str]] = {}
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
-        self._term = host.meta.leader_term
+        self._term = host.meta.led_term
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
@@ -401,7 +401,7 @@ class ClusterController:
             if transfer.shard == META_SHARD:
                 return
         handed = {transfer.shard for transfer in plan.transfers}
-        mended = await self._mending.look(sights, self.damaged(), self.health.working)
+        mended = await self._replacer.look(sights, self.damaged(), self.health.working)
         handed |= mended
         for shard, goal in plan.goals.items():
             if shard not in handed and not self.moves.busy(shard):

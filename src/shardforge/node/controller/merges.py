@@ -1,6 +1,6 @@
 """The leading node's watch over small neighbours: those that stay small together for a while become one shard.
 
-Runs for one serving term. Which they are `cluster.merging` says, how it is done `txn.shards.merge`.
+Runs for one leader term. Which they are `cluster.merging` says, how it is done `txn.shards.merge`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Neighbours = tuple[ShardId, int, ShardId, int]
 """Two shards with their epochs: what was split or merged since is another pair."""
 
 
-class Merging:
+class ShardMerger:
     """Merges small neighbouring shards during one leader term."""
 
     def __init__(

@@ -38,7 +38,7 @@ class Supervisor(Protocol):
         ...
 
 
-class Mending:
+class ReplicaReplacer:
     """Replaces damaged replicas during one leader term."""
 
     def __init__(self, supervisor: Supervisor, leaders: ShardLeaders) -> None:

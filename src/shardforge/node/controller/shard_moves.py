@@ -2,7 +2,7 @@
 
 Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`). When a
 shard comes to be led here, or ceases to be, commits stand still for a moment (`txn.shards.leader_change`). A transfer
-between two other nodes concerns nobody here. All is forgotten with the serving term.
+between two other nodes concerns nobody here. All is forgotten with the leader term.
 """
 
 from __future__ import annotations
@@ -112,11 +112,11 @@ class ShardMoves:
             if remote is None or sight is None:
                 continue
             remote.members, remote.size_bytes = sight.members, sight.size_bytes
-            if sight.here is not None and sight.here.leader_term:  # it came to be led here unasked
+            if sight.here is not None and sight.here.led_term:  # it came to be led here unasked
                 self.hand_over(Transfer(remote.id, self._node, self._node))
 
     async def close(self) -> None:
-        """The serving term has ended."""
+        """The leader term has ended."""
         while self._asked:
             self._asked.popitem()[1].set_result(False)
         tasks = list(self._transfers.values())

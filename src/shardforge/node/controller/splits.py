@@ -1,7 +1,7 @@
 """The leading node's watch over shards: one that passes `sharding.max_shard_size` is split, and a remote one that is
 asked more than `sharding.max_shard_load` for a while, so that its halves can be led by different nodes.
 
-Runs for one serving term, and may end at any step: an id that was given and not used is never given again, and a shard
+Runs for one leader term, and may end at any step: an id that was given and not used is never given again, and a shard
 that is in the log as split will be. The child is written down with its parent's name before the cut
 (`txn.shards.shardmap`). Each term learns its facts again: sizes from the leaders, the place to cut from the keys or
 from the requests. A shard that is led here is not split for its load: both halves would be led here, and commits in
@@ -48,7 +48,7 @@ NEXT_ID = meta_key("shard", "next")
 log = logging.getLogger("shardforge.cluster")
 
 
-class Splitting:
+class ShardSplitter:
     """Splits large and busy shards during one leader term."""
 
     def __init__(

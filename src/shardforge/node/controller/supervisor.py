@@ -1,4 +1,4 @@
-"""Keeps the cluster's controller running during one serving term, with what splits and merges shards.
+"""Keeps the cluster's controller running during one leader term, with what splits and merges shards.
 
 A mistake of ours ends all of them together, and they begin again from what the nodes say then.
 Invariant: once `stop` has returned nothing of it works any more, though it failed in the moment that it was stopped.
@@ -16,10 +16,10 @@ from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
-from shardforge.node.controller.merges import Merging
-from shardforge.node.controller.splits import Splitting
+from shardforge.node.controller.merges import ShardMerger
+from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
@@ -45,7 +45,7 @@ class Supervisor:
         self,
         config: Config,
         host: Host,
-        peering: Peering,
+        peering: NodeAgent,
         store: Store,
         clock: Clock,
         blocking: Blocking,
@@ -75,7 +75,7 @@ class Supervisor:
         self._task = asyncio.create_task(self._run(), name="controller")
 
     async def stop(self) -> None:
-        """End with the serving term."""
+        """End with the leader term."""
         self._stopped = True
         if self._task is not None:
             self._task.cancel()
@@ -86,7 +86,7 @@ class Supervisor:
         while not self._stopped:
             try:
                 await self._govern()
-            except Exception:  # our own mistake: a serving term must not go on without a controller
+            except Exception:  # our own mistake: a leader term must not go on without a controller
                 log.exception("the cluster's controller ended, and begins again")
                 await self._clock.sleep(AGAIN_SECONDS)
 
@@ -127,9 +127,9 @@ class Supervisor:
                 log.warning("the cluster is not looked after yet: %s", error)
                 await self._clock.sleep(ROUND_SECONDS)
 
-    def _splitting(self, controller: ClusterController) -> Splitting:
+    def _splitting(self, controller: ClusterController) -> ShardSplitter:
         sharding = self._config.sharding
-        return Splitting(
+        return ShardSplitter(
             self._host,
             self._store,
             self._clock,
@@ -140,5 +140,5 @@ class Supervisor:
             controller.rest,
         )
 
-    def _merging(self, controller: ClusterController) -> Merging:
-        return Merging(self._store, self._clock, self._config.sharding, controller.event, controller.rest)
+    def _merging(self, controller: ClusterController) -> ShardMerger:
+        return ShardMerger(self._store, self._clock, self._config.sharding, controller.event, controller.rest)

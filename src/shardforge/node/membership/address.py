@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from shardforge.cluster.members import ACTIVE, LEFT
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock, Network
@@ -41,13 +41,13 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     passed_on: bool = False
 
 
-class Belonging:
+class AddressAnnouncer:
     """One node's announcements, and its answers to those of others."""
 
     def __init__(
         self,
         node: NodeId,
-        peering: Peering,
+        peering: NodeAgent,
         network: Network,
         clock: Clock,
         controller: Callable[[], ClusterController | None],

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from shardforge.config import SecurityConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
-from shardforge.node.agent import Peering
+from shardforge.node.agent import NodeAgent
 from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
@@ -34,14 +34,14 @@ ASK_AGAIN_SECONDS: Final = 1.0
 log = logging.getLogger("shardforge.cluster")
 
 
-class Admitting:
+class AdmissionService:
     """One node's answers to those who want to join."""
 
     def __init__(
         self,
         identity: NodeIdentity,
         security: SecurityConfig,
-        peering: Peering,
+        peering: NodeAgent,
         keyring: Keyring,
         controller: Callable[[], ClusterController | None],
         instance: Callable[[], Instance | None],

@@ -1,7 +1,7 @@
-"""What the leading node asks of a node that holds a replica, and the answers.
+"""The leading node's calls to a node that holds a replica, and the answers.
 
-Each call names the shard, the serving term, and the epoch by which the asker knows the shard's span. An answer is a
-union, so that what is expected to happen (another node leads, the span is another, a younger serving term began) is no
+Each call names the shard, the leader term, and the epoch by which the asker knows the shard's span. An answer is a
+union, so that what is expected to happen (another node leads, the span is another, a younger leader term began) is no
 error.
 """
 
@@ -24,7 +24,7 @@ Rows = list[tuple[bytes, int, bytes]]
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """What every call begins with."""
+    """The header of every call."""
 
     shard: ShardId
     serving_term: int
@@ -34,7 +34,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BeginServingTerm(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Let the serving term begin in the shard; to its leader."""
+    """Let the leader term begin in the shard; to its leader."""
 
     head: Head
 
@@ -48,7 +48,7 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Where(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """How far the serving term's commands have come; to the leader."""
+    """Asks the leader how far the leader term's commands have come."""
 
     head: Head
 
@@ -76,7 +76,7 @@ class ScanSpans(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class VersionsIn(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Which versions of a span's keys have timestamps in (since, until]; from a key on, so many at the most."""
+    """Asks for the versions in a span with timestamps in (since, until], from a key on and up to a count."""
 
     head: Head
     start: bytes
@@ -103,14 +103,14 @@ class Sweep(msgspec.Struct, frozen=True, array_like=True, tag=8):
     horizon: Timestamp
     pairs_max: int
     deletions_since: Timestamp = Timestamp(0)
-    """As of `Collect`."""
+    """The same timestamp as in `Collect`."""
 
 
 Call = BeginServingTerm | Submit | Where | ReadKeys | ScanSpans | VersionsIn | PairsIn | Sweep
 
 
 class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag=100):
-    """Not here: another node leads, or nobody is known to (0); or the replica has not come so far."""
+    """A refusal: another node leads, or nobody is known to (0); or the replica has not come so far."""
 
     lead: NodeId
 
@@ -122,13 +122,13 @@ class Otherwise(msgspec.Struct, frozen=True, array_like=True, tag=101):
 
 
 class Deposed(msgspec.Struct, frozen=True, array_like=True, tag=102):
-    """A younger serving term has begun."""
+    """A younger leader term has begun."""
 
     serving_term: int
 
 
 class Reached(msgspec.Struct, frozen=True, array_like=True, tag=103):
-    """How far a serving term's commands are applied, as of an entry, and which of them were refused."""
+    """How far a leader term's commands are applied, as of an entry, and which of them were refused."""
 
     index: int
     number: int

@@ -1,4 +1,4 @@
-"""What is asked of a remote shard: how much a second, and around which key it halves.
+"""The load of a remote shard: its requests a second, and the key that halves them.
 
 Counted is what goes there as a message: each key that a command writes, each key that is read, each span that is
 scanned. A sample of these keys is kept, each with the same chance (Vitter, Random sampling with a reservoir, 1985,
@@ -17,9 +17,9 @@ from shardforge.shard.command import Command, Commit, CommitRecord, Prepare
 
 SAMPLE = 256
 SAMPLE_MIN = 64
-"""With fewer keys nothing is said of where they lie."""
+"""A sample of fewer keys says nothing of where the load lies."""
 SMOOTHING = 0.5
-"""What the newest stretch of time counts for in the rate."""
+"""The weight of the newest interval in the rate."""
 
 
 class Load:
@@ -53,7 +53,7 @@ class Load:
             self._sample[place] = key
 
     def look(self, now: float) -> Sequence[bytes]:
-        """Learn the rate since the last look, in seconds of a monotonic clock, and begin to count anew.
+        """Learn the rate since the last look, in seconds of a monotonic clock, and restart the count.
 
         Returns the sample of that time, in order; nothing where it is too small.
         """

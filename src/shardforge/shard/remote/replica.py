@@ -1,8 +1,8 @@
-"""A remote shard, as the leading node uses it in one serving term: what it asks, whom, and how often.
+"""A remote shard, as the leading node uses it in one leader term: what it asks, whom, and how often.
 
 It finds the leader by asking: whoever is not says who is, as far as it knows. Commands go through a `Stream`; reads
 name the newest entry known and may be answered by any replica that has applied it. The newest versions of what is read
-and written stay in a cache here: nobody else writes in a serving term.
+and written stay in a cache here: nobody else writes in a leader term.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import CacheMemory, Entry, NewestCache
 
 PAUSE_SECONDS = 0.02
-"""Before the next node is asked, when the last one could not help."""
+"""The pause before the next node is asked, when the last one could not help."""
 READ_SECONDS = 10.0
 """How long a read looks for somebody who can answer it."""
 CACHE_BYTES = 32 << 20
@@ -78,7 +78,7 @@ class StaleSpanError(ConsensusError):
 
 
 class Neighbours:
-    """What the remote shards of a serving term share: how to ask, whom, and what ends the serving term."""
+    """The shared state of a leader term's remote shards: how to ask, whom, and what ends the term."""
 
     def __init__(
         self,
@@ -88,9 +88,9 @@ class Neighbours:
         clock: Clock,
         deposed: Callable[[int], None],
     ) -> None:
-        """`holders`: who may have a replica of a shard, the likeliest first; `deposed`.
+        """`holders` lists the nodes that may have a replica of a shard, the likeliest first.
 
-        A younger serving term has begun.
+        `deposed` is called when a younger leader term has begun.
         """
         self.serving_term = serving_term
         self.ask = ask
@@ -98,14 +98,14 @@ class Neighbours:
         self.clock = clock
         self.deposed = deposed
         self.memory = CacheMemory(CACHE_BYTES)
-        """What the newest versions of all of them may take."""
+        """The memory that the cached newest versions of all remote shards may take."""
 
 
 class RemoteReplica:
     """One remote shard. `attach` makes it usable."""
 
-    leader_term = 0
-    """It is not led here: nothing is answered without waiting."""
+    led_term = 0
+    """Always 0: the shard is not led here, so nothing is answered without waiting."""
     failure: Exception | None = None
 
     def __init__(self, descriptor: ShardDescriptor, neighbours: Neighbours) -> None:
@@ -114,11 +114,11 @@ class RemoteReplica:
         self.index = 0
         """The newest entry that the leading node was told of."""
         self.serving_term = 0
-        """The serving term, once it has begun in the shard."""
+        """The leader term, once it has begun in the shard."""
         self.lead: NodeId | None = None
         self.members = ConfState(voters=tuple(descriptor.voters))
         self.size_bytes = 0
-        """As of its leader's last report."""
+        """The shard's size in its leader's last report."""
         self.load = Load(descriptor.id)
         self.prepared: Prepared = nothing_prepared
         self._with = neighbours
@@ -126,7 +126,7 @@ class RemoteReplica:
         self.merged = False
         """Whether it was closed because it is a part of another shard by now."""
         self.sealed = False
-        """Whether it was sealed when the serving term began in it."""
+        """Whether it was sealed when the leader term began in it."""
         self._waiters: list[asyncio.Future[None]] = []
         self._stream = Stream(self._submit, self._where, self._reach, self._learn)
 
@@ -137,16 +137,16 @@ class RemoteReplica:
 
     @property
     def engine(self) -> Engine:
-        """Not here."""
+        """Fail: a remote shard has no engine here."""
         raise AssertionError(f"shard {self.id} is read by message")
 
     @property
     def gaps(self) -> Gaps:
-        """Its leader has them."""
+        """Fail: only the shard's leader has its gaps."""
         raise AssertionError(f"shard {self.id} is read by message")
 
     def close(self) -> None:
-        """The serving term has ended, or the shard is led here from now on."""
+        """The leader term has ended, or the shard is led here from now on."""
         if self.closed:
             return
         self.closed = True
@@ -158,7 +158,7 @@ class RemoteReplica:
     # ---- what is ordered -------------------------------------------------------------------------
 
     async def attach(self) -> None:
-        """Let the serving term begin in the shard; returns when it has, however long that takes, or this is closed."""
+        """Let the leader term begin in the shard; returns when it has, however long that takes, or this is closed."""
         answer = None
         while answer is None:
             if self.closed:
@@ -170,13 +170,13 @@ class RemoteReplica:
         self._stream.begin(answer.number)
 
     def open(self) -> None:
-        """Let transactions in: what older serving terms prepared is known."""
+        """Let transactions in: what older leader terms prepared is known."""
         if not self.closed:
             self.serving_term = self._with.serving_term
             self._wake()
 
     async def begun(self) -> None:
-        """Return when the serving term has begun here. Raises ConsensusError 57P03 when it does not for a while."""
+        """Return when the leader term has begun here. Raises ConsensusError 57P03 when it does not for a while."""
         if not self.closed:
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append(waiter)
@@ -258,7 +258,7 @@ class RemoteReplica:
         return await self._reached_by(lambda head: Where(head))
 
     async def _reached_by(self, call: Callable[[Head], Call]) -> Reached | None:
-        """What the leader says, if the likeliest node is the leader; else after a moment None, and another is next."""
+        """The leader's answer, if the likeliest node leads. Else pause, choose the next node, and return None."""
         target = self._likely()
         try:
             answer = await self._ask(target, call(self._head()))
@@ -338,7 +338,10 @@ class RemoteReplica:
     async def pages(
         self, start: bytes, end: bytes, pairs_max: int
     ) -> AsyncGenerator[Sequence[tuple[bytes, bytes]], None]:
-        """The same, so many at a time. What is read later is no older: an intent that is gone is a version by then."""
+        """Read a span in pages of at most `pairs_max` pairs.
+
+        What is read later is no older: an intent that is gone is a version by then.
+        """
         while start:
             at = start
             answer = await self._read(lambda head, at=at: PairsIn(head, at, end, pairs_max))  # type: ignore[misc]
@@ -393,7 +396,7 @@ class RemoteReplica:
         return self.lead or NodeId(0)
 
     def _leaders(self, asked: NodeId, answer: Answer) -> Reached | None:
-        """What the leader said; None when the one asked is not, or is not known to be: another is asked next."""
+        """The leader's answer; None if the node asked is not known to lead, so that another is asked next."""
         if isinstance(answer, Reached):
             return answer
         if isinstance(answer, Deposed):

@@ -1,7 +1,7 @@
-"""What a node answers for the replicas it holds, to the leading node: see the package.
+"""Answers the leading node's calls to the replicas of this node: see the package.
 
 Reads are answered by any replica that has applied the entry named; what is to be ordered, by the leader once it serves.
-Nothing here waits but for an entry to be applied, and a long read for its turns.
+A call waits only for an entry to be applied, and a long read yields.
 """
 
 from __future__ import annotations
@@ -54,12 +54,14 @@ ROWS_BYTES_MAX = 1 << 20
 """A scan's answer is sent once it has so many bytes of rows."""
 SIFTED_BYTES_MAX = 4 << 20
 SIFTED_ROWS_MAX = 2_048
-"""So much is read for an answer of which a remote filter leaves little: some ten milliseconds of the node's time."""
+"""This many rows are read for an answer of which a remote filter leaves little: some ten milliseconds of the node's
+time.
+"""
 
 Passes = Callable[[bytes, bytes], bool]
 """Whether the row with this key and value is to be sent. Never raises."""
 RemoteFilters = Callable[[bytes], Passes]
-"""What the bytes of a remote filter mean. Raises DatabaseError."""
+"""Decodes the bytes of a remote filter. Raises DatabaseError."""
 
 T = TypeVar("T")
 
@@ -121,7 +123,7 @@ class ShardService:
         return self._ordered(replica, Run(serving_term, call.first, call.commands), serving_term)
 
     def _ordered(self, replica: Replica, command: Command, serving_term: int) -> Answer | Awaitable[Answer]:
-        if not replica.leader_term:
+        if not replica.led_term:
             return _not_leader(replica)
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
@@ -137,11 +139,11 @@ class ShardService:
 
     @staticmethod
     def _where(replica: Replica, head: Head) -> Answer:
-        begun = replica.leader_term and replica.state.serving_term >= head.serving_term
+        begun = replica.led_term and replica.state.serving_term >= head.serving_term
         return _reached(replica, head.serving_term) if begun else _not_leader(replica)
 
     async def _sweep(self, replica: Replica, call: Sweep) -> Answer:
-        if not replica.leader_term:
+        if not replica.led_term:
             return _not_leader(replica)
         removed, resume = await sweep_step(replica, call.start, call.horizon, call.pairs_max, call.deletions_since)
         return Swept(removed, resume or b"")

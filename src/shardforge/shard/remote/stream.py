@@ -1,10 +1,10 @@
-"""Commands of a serving term for one shard that is led by another node: numbered, sent in order, each applied once.
+"""Commands of a leader term for one shard that is led by another node: numbered, sent in order, each applied once.
 
-What one turn of the loop brings is sent together; several messages may be on their way. When an answer is missing, or
-another node leads by now, nothing more is sent until the leader has said how far the shard has come: what it has is
+What one iteration of the loop brings is sent together; several messages may be on their way. When an answer is missing,
+or another node leads by now, nothing more is sent until the leader has said how far the shard has come: what it has is
 done, the rest is sent again. So `done` of each command is called once, with what became of it, however often leaders
-change; with UNKNOWN only when the serving term has ended.
-Invariant: numbers of commands that may be applied and are not known to be are fewer than `command.REFUSED_KEPT`.
+change; with UNKNOWN only when the leader term has ended. Invariant: numbers of commands that may be applied and are
+not known to be are fewer than `command.REFUSED_KEPT`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Stream:
         self._next = 1
         self._begun = self._held = False
         self._waiting: deque[_Numbered] = deque()
-        """Not sent yet."""
+        """The commands that are not sent yet."""
         self._sent: deque[_Numbered] = deque()
         """Sent, and not known to be applied."""
         self._deferred: list[tuple[Numbered, Done]] = []
@@ -69,9 +69,9 @@ class Stream:
     # ---- when it may send ------------------------------------------------------------------------
 
     def begin(self, number: int) -> None:
-        """Send from now on. The serving term has begun in the shard, and its commands have come to `number` there.
+        """Send from now on. The leader term has begun in the shard, and its commands have come to `number` there.
 
-        That is not 0 where a shard that was led here in between is led by another node again, in the same serving term.
+        That is not 0 where a shard that was led here in between is led by another node again, in the same leader term.
         """
         first = self._next = number + 1
         self._waiting = deque(one._replace(number=n) for n, one in enumerate(self._waiting, start=first))
@@ -137,7 +137,7 @@ class Stream:
             await waiter
 
     def close(self) -> None:
-        """The serving term has ended: nobody here learns what becomes of what is under way."""
+        """The leader term has ended: nobody here learns what becomes of what is under way."""
         if self._closed:
             return
         self._closed = True
@@ -225,7 +225,7 @@ class Stream:
         self._send_soon()
 
     def _settle(self, answer: Reached) -> None:
-        """What the shard has is done."""
+        """Complete the commands that the shard has applied."""
         self._reached(answer.index)
         refused = frozenset(answer.refused)
         sent = self._sent

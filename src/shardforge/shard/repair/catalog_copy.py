@@ -27,7 +27,7 @@ START: Final = b"\x00"
 END: Final = b"\xff"
 """Every key of an engine is between these."""
 _PIECE_BYTES: Final = 16 << 10
-"""What one damaged byte costs at most."""
+"""One damaged byte costs at most this many bytes."""
 _MAGIC: Final = b"SFC\x01"
 _FRAME: Final = len(_MAGIC) + 4
 _INDEX_KEY: Final = b""
@@ -35,7 +35,7 @@ _INDEX_KEY: Final = b""
 
 
 class CatalogCopy(NamedTuple):
-    """What can be read of a copy."""
+    """The readable part of a copy."""
 
     entry: int
     """The last one that it has."""
@@ -84,7 +84,7 @@ def _framed(body: list[Pair], *, last: bool) -> bytes:
 
 
 def read_copy(files: Files, folder: Path) -> CatalogCopy | None:
-    """What is left of the copy; None when there is none, or nothing of it can be read."""
+    """Read what is left of the copy; None when there is none, or nothing of it can be read."""
     try:
         data = files.read(folder / NAME)
     except OSError:

@@ -1,4 +1,4 @@
-"""The catalog's shard of a lone node, made anew of its copy and of what can be read of its damaged data files.
+"""Rebuilds a lone node's catalog shard from its copy and from what can be read of its damaged data files.
 
 Nothing is lost where either of the two can be read. The log goes on from the copy, so what the newer data files give
 besides is applied once more, which changes nothing.
@@ -33,7 +33,7 @@ _PAIRS_AT_ONCE = 1000
 NO_CATALOG = "Nothing can be found without the catalog. Restore a backup into a new data directory: shardforge restore"
 
 
-def catalog_anew(
+def rebuild_catalog(
     directory: DataDirectory,
     shard: ShardDescriptor,
     node: NodeId,

@@ -1,4 +1,4 @@
-"""Damaged files of a replica, made anew while it goes on: its group notices nothing, and its clients wait for a moment.
+"""Rebuilds the damaged files of a running replica: its group notices nothing, and its clients wait for a moment.
 
     data   another member's present state is fetched, brought up to date from the log here, and takes the engine's place
     log    another segment begins; when the engine has what the older ones hold, these are removed
@@ -34,20 +34,20 @@ if TYPE_CHECKING:
     from shardforge.shard.replica import Replica
 
 SECONDS_MAX: Final = 5.0
-"""After so long another replica takes the place. Readers of damaged data wait for twice as long."""
+"""If a repair takes longer, another replica takes this one's place. Readers of damaged data wait for twice as long."""
 FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
-"""For one attempt, which may wait for an entry that never comes: the node was cut off meanwhile."""
+"""The limit for one attempt, which may wait for an entry that never comes: the node was cut off meanwhile."""
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
 """How long a damaged log is kept for members that lack some of it: they can be sent all data."""
 AGAIN_SECONDS: Final = 0.2
 REPLAYED_BYTES: Final = 1 << 20
-"""What is replayed at once, before the loop turns."""
+"""This many bytes are replayed before the repair yields."""
 
 _log = logging.getLogger("shardforge.shard")
 
 
 class Repair:
-    """Of one replica's files."""
+    """The repair of one replica's files."""
 
     def __init__(
         self,
@@ -140,7 +140,7 @@ class Repair:
         self._task = None
 
     async def _fetched(self) -> Engine:
-        """What this replica holds, made of another member's state. Raises DatabaseError."""
+        """Rebuild this replica's engine from another member's state. Raises DatabaseError."""
         replica, files, blocking = self._replica, self._replica.files, self._with.blocking
         staged = await blocking.run(files.stage)
         try:
@@ -156,7 +156,7 @@ class Repair:
         return staged
 
     def _others(self) -> Sequence[NodeId]:
-        """Who may have the same, the leader last: it has enough to do."""
+        """The nodes that may have the same data, the leader last: it has enough to do."""
         replica = self._replica
         members = {NodeId(node) for node in (*replica.members.voters, *replica.members.learners)}
         return sorted(members - {self._with.node}, key=lambda node: (node == replica.lead, node))
@@ -225,7 +225,7 @@ class Repair:
         await blocking.run(partial(replica.files.discard, staged))
 
     async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
-        """Let the pump install a snapshot. That mends damaged data, and skips the entries that `_fetch` waits for."""
+        """Let the pump install a snapshot. That repairs damaged data, and skips the entries that `_fetch` waits for."""
         damage, self._leaps = self._replica.engine.damage, True
         try:
             await self.close()

@@ -3,7 +3,7 @@
 RocksDB takes no more writes after a failure in the background, such as a flush for which the process had too many files
 open, until it is opened again. The log has all that was lost with it. After a failed write or sync of the log nobody
 knows what the disk has of its last entries, none of which was acknowledged. Opening the log finds out: what was synced
-before must be whole, and what follows is written and synced anew, or cut.
+before must be whole, and what follows is written and synced again, or cut.
 
 A replica whose disk stays ill counts as damaged after the last attempt: another one takes its place
 (`node.controller.replacement`). The only copy is tried for ever.
@@ -23,15 +23,15 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 
 PAUSES = (1.0, 5.0, 10.0, 20.0, 30.0)
-"""Before each attempt. All of them are about as long as others wait for a node that is gone."""
+"""The pause before each attempt. Together they are about as long as others wait for a node that is gone."""
 DISK_FULL = "53100"
 FORGIVEN_SECONDS = 600.0
-"""After so long without a failure the attempts are counted anew."""
+"""The count of attempts restarts after this long without a failure."""
 
 log = logging.getLogger("shardforge.shard")
 
 
-class Reopening:
+class Reopener:
     """The replicas of one node that are opened again."""
 
     def __init__(
@@ -92,6 +92,6 @@ class Reopening:
             task.cancel()
 
     async def close(self) -> None:
-        """The same; return when nothing of it is under way."""
+        """Stop reopening, and return when no attempt is under way."""
         self.kill()
         await asyncio.gather(*self._tasks, return_exceptions=True)

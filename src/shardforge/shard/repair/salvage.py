@@ -2,7 +2,7 @@
 
     damaged           what is done                                                              what is lost
     RocksDB's files   if the log has all entries from the first on, they are applied again      nothing
-    the catalog's     otherwise they are made anew of their copy, see `repair.catalog_salvage`         nothing
+    the catalog's     otherwise they are rebuilt from their copy, see `repair.catalog_salvage`         nothing
     its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
     a data file       otherwise the others are read, and what asks for that one fails           its rows
     the log           entries that cannot be read become entries without effect                 their commits
@@ -45,7 +45,7 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.log import Entry, ShardLog
 from shardforge.shard.repair.catalog_copy import END, START
-from shardforge.shard.repair.catalog_salvage import MakeEngine, catalog_anew, put_own_records
+from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
 from shardforge.shard.repair.survivor import go_on_alone
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -56,31 +56,31 @@ from shardforge.storage.rocksdb.engine_folders import new_folder
 from shardforge.storage.rocksdb.options import make_manifest
 from shardforge.storage.wal.format import unpack_entry
 from shardforge.storage.wal.log import RaftLog
-from shardforge.storage.wal.remains import LogRemains, begin_anew
+from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
 
 WRITES_KEPT: Final = 1000
-"""So many writes of lost commits are remembered, for people."""
+"""This many writes of lost commits are remembered, for operators."""
 AHEAD_US: Final = 60_000_000
 """The catalog's log also bounds the timestamps that were given: none was further ahead of the clock."""
 _NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
-class Remains(NamedTuple):
-    """What was opened."""
+class SalvagedReplica(NamedTuple):
+    """A salvaged replica, and what it has lost."""
 
     engine: Engine
     log: ShardLog
     damage: str
     """Why rows are missing; "": none are."""
     commits: str
-    """Which commits are missing."""
+    """A description of the missing commits."""
     writes: Sequence[KeyValue]
     """Some of what they wrote, as far as it can be told."""
 
 
-def open_remains(
+def open_salvaged(
     directory: DataDirectory, path: Path, shard: ShardDescriptor, node: NodeId, make_engine: MakeEngine, wall_us: int
-) -> Remains:
+) -> SalvagedReplica:
     """Open a shard that no other node has; `path` is its engine's folder. Blocks.
 
     Raises: DamageError when nothing can be had of it.
@@ -117,7 +117,7 @@ def open_remains(
         log = None
     if log is None:
         directory.keep_damaged(shard.id, wal, "The log could not be read")
-        lost, writes = _mend_log(wal, engine, applied if applied.index else Applied(FIRST, FIRST))
+        lost, writes = _salvage_log(wal, engine, applied if applied.index else Applied(FIRST, FIRST))
         commits = ", and ".join(filter(None, (commits, lost)))
         log = RaftLog.open(wal)
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
@@ -126,7 +126,7 @@ def open_remains(
             window.append(Window(WINDOW_ANCHOR, Timestamp(wall_us + AHEAD_US)))
     found(engine, log, (node,))
     go_on_alone(engine, log, node, window)
-    return Remains(engine, log, damage, commits, writes)
+    return SalvagedReplica(engine, log, damage, commits, writes)
 
 
 def _whole_log(folder: Path) -> RaftLog | None:
@@ -177,7 +177,7 @@ def _catalog(
     make_engine: MakeEngine,
     wall_us: int,
 ) -> tuple[Engine, str]:
-    """The catalog's engine, made anew; the second is what was wrong with the old one, if that has cost anything."""
+    """Rebuild the catalog's engine. Also return what was wrong with the old one, if that has cost anything."""
     old: Engine | None = None
     lacking: list[str] = []
     try:
@@ -185,7 +185,7 @@ def _catalog(
     except DamageError as damage:
         said = damage.message
     try:
-        engine, lost = catalog_anew(directory, shard, node, old, bool(lacking), said, log, make_engine, wall_us)
+        engine, lost = rebuild_catalog(directory, shard, node, old, bool(lacking), said, log, make_engine, wall_us)
     finally:
         if old is not None:
             old.close()
@@ -230,10 +230,10 @@ def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     return True
 
 
-def _mend_log(folder: Path, engine: Engine, applied: Applied) -> tuple[str, list[KeyValue]]:
+def _salvage_log(folder: Path, engine: Engine, applied: Applied) -> tuple[str, list[KeyValue]]:
     """Make a log of what one still has after the engine's last entry; which commits are lost, and what they wrote."""
     files = OsFiles()
-    remains = LogRemains(files, folder, applied.index)
+    remains = SalvagedLog(files, folder, applied.index)
     entries: list[Entry] = []
     missing, term = 0, applied.term
     for index in range(applied.index + 1, remains.last + 1):
@@ -242,7 +242,7 @@ def _mend_log(folder: Path, engine: Engine, applied: Applied) -> tuple[str, list
         entries.append((index, term, data or _NORMAL))
     torn = drop_torn_files(engine, entries) if missing else 0
     hard = remains.hard
-    begin_anew(files, folder, (applied.index, applied.term), hard._replace(term=max(hard.term, term)), entries)
+    rewrite_log(files, folder, (applied.index, applied.term), hard._replace(term=max(hard.term, term)), entries)
     lost = f"{missing} of the last {len(entries)} entries, with their commits" if missing else ""
     if torn:
         lost += f", and {torn} files of loaded rows"
@@ -276,7 +276,7 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
 
 
 def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
-    """What an entry wrote that is not quite what it was: for people, never for the data."""
+    """The writes of a damaged entry. They are shown to operators, and never applied."""
     try:
         index, _, data = unpack_entry(payload)
         commands = decode(data[1:]) if index > after and data[:1] == _NORMAL else []

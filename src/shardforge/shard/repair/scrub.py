@@ -18,9 +18,9 @@ from shardforge.shard.replica import Replica
 WEEK_SECONDS = 7 * 86_400
 PIECE_BYTES = 1 << 20
 PAUSE_SECONDS_MAX = 600.0
-"""After a piece, however little there is to read."""
+"""The longest pause after a piece, however little there is to read."""
 REST_SECONDS = 5.0
-"""Before each round."""
+"""The pause before each round."""
 
 log = logging.getLogger("shardforge.shard")
 
@@ -38,7 +38,7 @@ class Scrub:
     ) -> None:
         """`rate`: bytes a second; 0: as many as read everything once a week."""
         self.bytes = 0
-        """What was read so far."""
+        """The bytes that were read so far."""
         self._replicas = replicas
         self._clock = clock
         self._blocking = blocking

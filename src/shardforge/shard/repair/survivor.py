@@ -1,4 +1,4 @@
-"""What one replica holds when the majority of its group is lost for good, and how it goes on alone.
+"""Lets one replica go on alone when the majority of its group is lost for good, and says what it holds.
 
 Everything in its log counts from then on, whether a majority had it or not: nobody is left to say otherwise. Membership
 changes in the log that are not applied yet would bring the lost members back, so they become entries without effect.
@@ -30,7 +30,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 
 LOOKED_AT: Final = 10_000
-"""So many of the last entries are searched for a commit."""
+"""This many of the last entries are searched for a commit."""
 _NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
@@ -42,7 +42,7 @@ class Extent(NamedTuple):
     """The newest entry of its log."""
     last_term: int
     voters: Sequence[int]
-    """Who voted in the group, as far as the replica knows."""
+    """The group's voters, as far as the replica knows."""
     newest: Timestamp
     """The latest commit that was found in the log; 0: none in its last entries."""
 

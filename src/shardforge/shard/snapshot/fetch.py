@@ -14,7 +14,7 @@ from shardforge.storage.engine import Engine
 
 TIMEOUT_SECONDS = 5.0
 ATTEMPTS = 4
-"""Of one piece, with a pause between them; after the last the leader begins anew with a newer state."""
+"""The attempts at one piece, with pauses between them. After the last, the leader starts again with a newer state."""
 PAUSE_SECONDS = 0.25
 
 

@@ -12,9 +12,9 @@ class Pace:
         """When what was taken so far is paid for."""
 
     def wait(self, now: float) -> float:
-        """For how many seconds the next one is to wait."""
+        """The seconds that the next piece has to wait."""
         return max(0.0, self._free - now)
 
     def took(self, size: int, now: float) -> None:
-        """So many bytes were taken. What was not used before is not saved up."""
+        """Count bytes that were taken. What was not used before is not saved up."""
         self._free = max(self._free, now) + size / self._rate

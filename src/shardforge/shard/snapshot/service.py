@@ -13,7 +13,7 @@ from shardforge.shard.snapshot.transfer import METHOD, PRESENT, decode_pull
 
 
 class States:
-    """Those of one node's replicas."""
+    """Serves the states of one node's replicas."""
 
     def __init__(self, network: Network, find: Callable[[ShardId], Replica | None], counters: SnapshotCounters) -> None:
         self._find = find

@@ -20,7 +20,7 @@ from shardforge.storage.engine import Engine
 log = logging.getLogger("shardforge.shard")
 
 
-class Staging:
+class SnapshotStager:
     """The snapshots that one replica is sent."""
 
     def __init__(self, shard: ShardId, files: ShardFiles, blocking: Blocking, fetch: Fetch) -> None:

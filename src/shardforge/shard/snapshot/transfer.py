@@ -33,7 +33,7 @@ PIECE_BYTES = 1 << 20
 IDLE_SECONDS = 10.0
 """How long a pinned state that nobody pulls is kept."""
 PULLED_SECONDS = 2.0
-"""The same for one that was pulled to its end: its receiver is about to say that it has it."""
+"""How long a state is kept that was pulled to its end: its receiver is about to say that it has it."""
 
 _START, _END = b"\x00", b"\xff"
 
@@ -97,7 +97,7 @@ class _Pinned:
         self.state = state
         self.busy = False
         self.node: NodeId | None = None
-        """Who pulls it; None before the first piece."""
+        """The node that pulls the state; None before the first piece."""
         self.pulled = False
         self.used_at = now
 
@@ -144,7 +144,7 @@ class Pins:
         return piece, pinned.pulled
 
     def pullers(self) -> set[NodeId]:
-        """Who pulls what is kept now."""
+        """The nodes that pull the states which are pinned now."""
         return {pinned.node for pinned in self._pinned.values() if pinned.node is not None}
 
     def expire(self, now: float) -> bool:

@@ -60,7 +60,7 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarCopy:
-    """One serving term's. `directory` None: in memory."""
+    """One leader term's. `directory` None: in memory."""
 
     def __init__(
         self,
@@ -457,7 +457,7 @@ def _connect(directory: Path | None, config: ColumnsConfig) -> duckdb.DuckDBPyCo
     }
     file = ":memory:"
     if directory is not None:
-        shutil.rmtree(directory, ignore_errors=True)  # what an earlier serving term left
+        shutil.rmtree(directory, ignore_errors=True)  # what an earlier leader term left
         directory.mkdir(parents=True)
         file = str(directory / "copy.duckdb")
         settings["temp_directory"] = str(directory / "spill")

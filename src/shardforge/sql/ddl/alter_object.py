@@ -120,7 +120,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
         await _rename_column(ddl, node, name)
         return _TAG[node["relationType"]]
     if kind == "OBJECT_ATTRIBUTE":
-        await rename_attribute(ddl, node, name, _rename_in_family)
+        await rename_attribute(ddl, node, name, _rename_with_descendants)
         return "ALTER TYPE"
     if kind == "OBJECT_TABCONSTRAINT":
         await _rename_constraint(ddl, node, name)
@@ -173,10 +173,10 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
         raise QueryError(f'cannot rename columns of relation "{found.name}"', "42809")
     if isinstance(found, Table) and found.of_type:
         raise QueryError("cannot rename column of typed table", "42809")
-    await _rename_in_family(ddl, found, node, name)
+    await _rename_with_descendants(ddl, found, node, name)
 
 
-async def _rename_in_family(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
+async def _rename_with_descendants(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # before any change: one of them may get a child meanwhile
         await ddl.lock_exclusively(relation)

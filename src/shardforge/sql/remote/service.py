@@ -173,7 +173,7 @@ class TransactionService:
     def is_for_next_leader(self, error: DatabaseError, *, ending: bool) -> bool:
         """Whether a failure may come from this node's leading no more, and the other node can ask the next leader.
 
-        `ending`: the session is about to end with this node's serving term.
+        `ending`: the session is about to end with this node's leader term.
         """
         session = self._session
         if error.sqlstate not in _OF_LOST_LEADERSHIP or session.gateway is None:
@@ -181,7 +181,7 @@ class TransactionService:
         restorable = restorable_of(session)
         if restorable is None:
             return False
-        return ending or not (restorable.has_claims or session.coordinator.serves())  # its serving term may go on
+        return ending or not (restorable.has_claims or session.coordinator.serves())  # its leader term may go on
 
     # ---- what it asks ----------------------------------------------------------------------------
 

@@ -74,7 +74,7 @@ def _layout(number: int, columns: Columns) -> _Layout:
 # ---- encoding ------------------------------------------------------------------------------------
 
 
-class _Encoding:
+class _RowEncoder:
     """Encodes rows of one layout."""
 
     def __init__(self, layout: _Layout) -> None:
@@ -127,7 +127,7 @@ class _Encoding:
 # ---- decoding ------------------------------------------------------------------------------------
 
 
-class _Reading(NamedTuple):
+class _ReadPlan(NamedTuple):
     """How a decoder takes its picks out of rows of one layout.
 
     `header` unpacks the layout number, the bitmap and only the places that are needed. The variable
@@ -144,7 +144,7 @@ class _Reading(NamedTuple):
     """Slots in all."""
 
 
-def _reading(layout: _Layout, wanted: set[int]) -> _Reading:
+def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
     codes = [f"<H{layout.bitmap_size}s"]
     slots: dict[int, int] = {}
     conversions: list[tuple[int, Convert]] = []
@@ -174,10 +174,10 @@ def _reading(layout: _Layout, wanted: set[int]) -> _Reading:
             variables.append((start, ends[position], layout.variable[position].decode))
             slots[position] = size
             size += 1
-    return _Reading(struct.Struct("".join(codes)), conversions, variables, slots, size)
+    return _ReadPlan(struct.Struct("".join(codes)), conversions, variables, slots, size)
 
 
-class _Decoding:
+class _RowDecoder:
     """Decodes rows of one layout to the columns with the ids `wanted`. One that the layout lacks is its constant."""
 
     def __init__(self, layout: _Layout, wanted: Sequence[int], constants: Sequence[Any]) -> None:
@@ -241,7 +241,7 @@ class _Decodings:
         self._layouts = layouts
         self._wanted = wanted
         self._constants = constants
-        self._made: dict[int, _Decoding] = {}
+        self._made: dict[int, _RowDecoder] = {}
 
     def decode(self, data: bytes) -> Row:
         if len(data) < _LAYOUT.size:
@@ -251,7 +251,7 @@ class _Decodings:
         if decoding is None:
             if number >= len(self._layouts):
                 raise _unknown_layout(number)
-            decoding = self._made[number] = _Decoding(self._layouts[number], self._wanted, self._constants)
+            decoding = self._made[number] = _RowDecoder(self._layouts[number], self._wanted, self._constants)
         return decoding.decode(data)
 
 
@@ -277,7 +277,7 @@ class RowCodec:
         self._layouts = [_layout(number, columns) for number, columns in enumerate(layouts)]
         absent = missing or {}
         self._constants = [absent.get(column_id) for column_id, _ in layouts[-1]]
-        self.encode = _Encoding(self._layouts[-1]).encode
+        self.encode = _RowEncoder(self._layouts[-1]).encode
         self.decode = self.decoder(range(len(layouts[-1])))
 
     def decoder(self, positions: Sequence[int]) -> Decoder:
@@ -289,7 +289,7 @@ class RowCodec:
         wanted = [self._layouts[-1].columns[position][0] for position in positions]
         constants = [self._constants[position] for position in positions]
         if len(self._layouts) == 1:
-            return _Decoding(self._layouts[0], wanted, constants).decode
+            return _RowDecoder(self._layouts[0], wanted, constants).decode
         return _Decodings(self._layouts, wanted, constants).decode
 
 

@@ -55,12 +55,12 @@ def _of_files(files: Sequence[CopiedFile] | None, start: bytes, end: bytes) -> I
     waiting = [(first, Table(path)) for first, _, path in reversed(touched)]
     if any(first < end and start < last for _, table in waiting for first, last in table.removed()):
         raise UnusualError
-    reading: list[_Reading] = []
+    reading: list[_FileReader] = []
     while True:
         reading = [one for one in reading if one.more()]
         last = min((one.last for one in reading), default=None)
         while waiting and (last is None or waiting[-1][0] <= last):
-            one = _Reading(waiting.pop()[1].pairs(start, end))
+            one = _FileReader(waiting.pop()[1].pairs(start, end))
             if one.more():
                 reading.append(one)
                 last = one.last if last is None else min(last, one.last)
@@ -69,7 +69,7 @@ def _of_files(files: Sequence[CopiedFile] | None, start: bytes, end: bytes) -> I
         yield _merged([part for one in reading if (part := one.taken(last)).keys]), last
 
 
-class _Reading:
+class _FileReader:
     """One file."""
 
     def __init__(self, source: Iterator[Pairs]) -> None:

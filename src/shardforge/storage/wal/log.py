@@ -146,7 +146,7 @@ class RaftLog:
         last = found.segments[-1] if found.segments else None
         settled = last is not None and found.mark == Mark(last.header.sequence, last.end) and last.header.tells_writes
         if last is None or not settled or found.torn_bytes or found.leftovers:
-            self._write_tail_anew(found)
+            self._rewrite_tail(found)
         else:
             self._descriptor = self._files.open(last.path)
         self._durable_index = self._index.last_index
@@ -159,7 +159,7 @@ class RaftLog:
             self._mark_descriptor = self._files.open(path, create=True)
             self._files.sync_folder(self._folder)
 
-    def _write_tail_anew(self, found: Recovered) -> None:
+    def _rewrite_tail(self, found: Recovered) -> None:
         """Put what follows the mark into a new synced segment, which replaces the old tail."""
         index = self._index
         kept = found.mark

@@ -41,7 +41,7 @@ _LENGTH: Final = slice(4, 8)
 """Where a record's frame has the length of its payload."""
 
 
-class LogRemains:
+class SalvagedLog:
     """The entries after one index that can be read. Nothing is changed. Raises OSError."""
 
     def __init__(self, files: Files, folder: Path, after: int) -> None:
@@ -126,7 +126,7 @@ def _payloads(data: bytes, at: int, end: int) -> list[bytes]:
     return found
 
 
-def begin_anew(
+def rewrite_log(
     files: Files, folder: Path, base: tuple[int, int], hard: HardState, entries: Sequence[tuple[int, int, bytes]]
 ) -> None:
     """Let the log be these entries, which follow the one at `base`; other segments count no more. Raises OSError."""

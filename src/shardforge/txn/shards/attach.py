@@ -1,6 +1,6 @@
-"""The beginning of a serving term in a shard: what older ones still send is refused, and what they prepared is known.
+"""The beginning of a leader term in a shard: what older ones still send is refused, and what they prepared is known.
 
-A pending commit of an older serving term is gone with its leading node; its intents are in the shard. They become
+A pending commit of an older leader term is gone with its leading node; its intents are in the shard. They become
 pending commits with nobody to settle them (orphans), which the resolver does. Until then readers wait for them (rules
 R2 and R5).
 """
@@ -34,7 +34,7 @@ log = logging.getLogger("shardforge.store")
 
 
 async def new_serving_term(meta: Replica) -> int:
-    """The number of a serving term that begins now: the index of an entry of the meta shard's log, so each has its own.
+    """The number of a leader term that begins now: the index of an entry of the meta shard's log, so each has its own.
 
     Raises: ConsensusError when the meta shard is not led here any more.
     """
@@ -51,7 +51,7 @@ async def new_serving_term(meta: Replica) -> int:
 
 
 async def begin_here(replica: Replica, serving_term: int) -> None:
-    """Let a serving term begin in a shard that is led here. Raises ConsensusError when that is not so any more."""
+    """Let a leader term begin in a shard that is led here. Raises ConsensusError when that is not so any more."""
     outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     replica.propose(Begin(serving_term), lambda found: None if outcome.done() else outcome.set_result(found))
     if await outcome is not Outcome.APPLIED:

@@ -1,4 +1,4 @@
-"""Another node leads a shard of the serving term: from another node to this one, or the other way.
+"""Another node leads a shard of the leader term: from another node to this one, or the other way.
 
 As for a split, commits stand still for a moment at a fence, so that nothing of one is on its way to the shard: what is
 kept of a shard that is led here is bound to its replica, of a remote one to messages. Locks are one table, and stay.
@@ -34,7 +34,7 @@ async def take_over(store: Store, clock: Clock, shard: ShardId) -> None:
             await before.remote.hold()  # the next one to count commands begins where this one ended
             try:
                 replica.hand_over(store.host.node)
-                await _until(clock, lambda: bool(replica.leader_term), f"shard {shard} is led by another node")
+                await _until(clock, lambda: bool(replica.led_term), f"shard {shard} is led by another node")
                 await store.lead_here(before, replica)
             finally:
                 before.remote.release()

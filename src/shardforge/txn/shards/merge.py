@@ -7,7 +7,7 @@ What is sealed does not change, so the copy is whole whoever reads it, and from 
 the Merge, which is one command of one log: so the left one's state tells whether the right one is a part of it. Its
 replicas are of no use from then on, wherever they are.
 
-A serving term may end at each step. A younger one begins in the left shard first, after which no older Merge is taken
+A leader term may end at each step. A younger one begins in the left shard first, after which no older Merge is taken
 there, and then knows (`Store._know_fate`): the right one has ended, or it is unsealed.
 
 Invariant: what is acknowledged for a key of the right one is applied before its Seal, or after the Merge.
@@ -66,12 +66,12 @@ async def merge(store: Store, clock: Clock, left: ShardId) -> ShardId:
     without anybody here knowing it.
     """
     async with store.reshaping:
-        merging = _Merging(store, clock, *neighbours_of(store, left))
+        merging = _Merge(store, clock, *neighbours_of(store, left))
         await merging.run()
         return merging.right.replica.id
 
 
-class _Merging:
+class _Merge:
     """One merge."""
 
     def __init__(self, store: Store, clock: Clock, left: Participant, right: Participant) -> None:
@@ -137,7 +137,7 @@ class _Merging:
     async def _merge(self) -> Outcome:
         """The Merge, after which the right one is no more, for all that is known here.
 
-        Unknown, it is not to be undone: the fence falls then, but the right one stays sealed in this serving term.
+        Unknown, it is not to be undone: the fence falls then, but the right one stays sealed in this leader term.
         """
         store, left, right = self._store, self.left, self.right
         before, was = right.descriptor, left.descriptor
@@ -159,10 +159,10 @@ class _Merging:
         return await self._find_out() if found is Outcome.UNKNOWN else found
 
     async def _find_out(self) -> Outcome:
-        """The left one's leadership was lost here. Whoever leads next knows: this node, or a younger serving term."""
+        """The left one's leadership was lost here. Whoever leads next knows: this node, or a younger leader term."""
         replica = self.left.replica
         while not self.left.closed:
-            if replica.leader_term:
+            if replica.led_term:
                 if self.right.replica.id not in replica.descriptor.absorbed:
                     return Outcome.REFUSED
                 self._store.merged(replica.id, self.right.replica.id)
@@ -181,7 +181,7 @@ class _Merging:
     # ---- steps -----------------------------------------------------------------------------------
 
     async def _surely(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Try until it is done, or the serving term has ended."""
+        """Try until it is done, or the leader term has ended."""
         while True:
             try:
                 await work()

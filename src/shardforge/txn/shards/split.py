@@ -42,7 +42,7 @@ LOADS_SECONDS_MAX = 120.0
 GAP_SECONDS = 2.0
 """How long a moment is looked for in which no large commit is under way in any shard."""
 BEGIN_SECONDS = 2.0
-"""How long commits wait for the serving term to begin in a new remote shard; later they are refused, with 57P03."""
+"""How long commits wait for the leader term to begin in a new remote shard; later they are refused, with 57P03."""
 
 Cut = Callable[[int], Awaitable[ShardDescriptor]]
 """Asks the leader to cut, the epoch being given: what the shard is then. Raises DatabaseError: that is not known."""

@@ -32,7 +32,7 @@ from shardforge.sql.ddl.tables.alter_column_type import alter_types, read_by_usi
 from shardforge.sql.ddl.tables.alter_locks import lock_mode
 from shardforge.sql.ddl.tables.drop_constraint import drop_constraint
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.inherited_changes import add_parent, alter_family, drop_parent
+from shardforge.sql.ddl.tables.inherited_changes import add_parent, alter_with_descendants, drop_parent
 from shardforge.sql.ddl.tables.partition_changes import (
     attach_index,
     attach_partition,
@@ -121,7 +121,7 @@ async def alter_table(ddl: Ddl, node: Node) -> str:
 async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     found = find(ddl, node["relation"])
     if isinstance(found, Table) and found.inheritance is not None:
-        return await alter_family(ddl, found, node, _alter)
+        return await alter_with_descendants(ddl, found, node, _alter)
     if not isinstance(found, Table) or (found.partitioning is None and found.bound is None):
         return await _alter(ddl, node)
     only = not node["relation"].get("inh")

@@ -47,7 +47,7 @@ _SAME: Final = frozenset(
 """Commands that each descendant carries out once. Columns and CHECKs come and go from parent to child."""
 
 
-async def alter_family(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
+async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
     """Carry out ALTER TABLE on a table and, unless ONLY is said, on its descendants."""
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     only = not node["relation"].get("inh")
