@@ -114,7 +114,7 @@ class Stopwatch(Scheduler):
         self._ends = self._began + seconds
         self.longest = 0.0
         self.where = ""
-        self.buried: list[Any] = []
+        self.freed_later: list[Any] = []
 
     def lap(self) -> None:
         """A turn is over."""
@@ -144,13 +144,13 @@ class Stopwatch(Scheduler):
             yielding.use(self)
             self._began = thread_time()
 
-    def bury(self, rows: list[Any], weight: int) -> None:
-        """See `yielding.bury`."""
-        self.buried.append(rows)
+    def free_later(self, rows: list[Any], weight: int) -> None:
+        """See `yielding.free_later`."""
+        self.freed_later.append(rows)
 
-    def bury_tree(self, tree: Any) -> None:
-        """See `yielding.bury_tree`."""
-        self.buried.append(tree)
+    def free_tree_later(self, tree: Any) -> None:
+        """See `yielding.free_tree_later`."""
+        self.freed_later.append(tree)
 
 
 def _callers() -> str:

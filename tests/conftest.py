@@ -15,8 +15,8 @@ from hypothesis import HealthCheck, settings
 
 from shardforge.scheduler import yielding
 from shardforge.telemetry import COMPILED
-from tests.breaths import Counting
 from tests.peers import run
+from tests.yields import Counting
 
 settings.register_profile("soak", max_examples=5000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", settings.get_profile("soak"), max_examples=60, derandomize=True)

@@ -134,7 +134,7 @@ def _tsvector(value: object) -> bytes:
 
 
 def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
-    """`head + b"".join(items)`, with a breath now and then."""
+    """`head + b"".join(items)`, yielding now and then."""
     pieces = [head]
     if count <= ROWS:
         pieces.extend(items)

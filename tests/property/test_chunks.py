@@ -62,20 +62,20 @@ def test_arrays_come_back_from_the_disk(oid, made, count, null):
 
 
 @pytest.mark.parametrize("work", [list, hash, lambda items: None in items, lambda items: items[1:]])
-def test_whatever_goes_over_the_items_breathes(work, pacer):
+def test_whatever_goes_over_the_items_yields(work, pacer):
     items = frozen(range(100 * CHUNK))
-    before = pacer.breaths
+    before = pacer.yields
     work(items)
-    assert pacer.breaths - before >= 100
+    assert pacer.yields - before >= 100
 
 
 def test_an_iterator_outlives_its_sequence(pacer, monkeypatch):
-    monkeypatch.setattr(pacer, "bury", lambda rows, weight: rows.clear())
+    monkeypatch.setattr(pacer, "free_later", lambda rows, weight: rows.clear())
     assert sum(iter(repeated(1, 100_000))) == 100_000
 
 
-def test_the_runs_of_a_long_sort_are_buried(pacer, monkeypatch):
-    buried = []
-    monkeypatch.setattr(pacer, "bury", lambda runs, weight: buried.append(len(runs) * weight))
+def test_the_runs_of_a_long_sort_are_freed_later(pacer, monkeypatch):
+    freed_later = []
+    monkeypatch.setattr(pacer, "free_later", lambda runs, weight: freed_later.append(len(runs) * weight))
     assert list(in_order(range(5 * SHORT, 0, -1))) == list(range(1, 5 * SHORT + 1))
-    assert buried == [5 * SHORT]
+    assert freed_later == [5 * SHORT]

@@ -29,7 +29,7 @@ def test_only_a_large_dictionary_is_divided(pacer):
     assert roomy(table) is table
     table[-1] = None
     divided = roomy(table)
-    assert pacer.breaths > 1000
+    assert pacer.yields > 1000
     assert isinstance(divided, Divided)
     assert divided == table
     assert roomy(divided) is divided

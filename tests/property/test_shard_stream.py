@@ -1,4 +1,4 @@
-"""Numbered commands of a serving term.
+"""Numbered commands of a leader term.
 
 Each is applied once and in order, whatever is lost, repeated, late or led anew.
 """

@@ -4,7 +4,7 @@ Three ways, all over the real code:
 
 - the seeded explorer of `test_txn_explorer`, with more keys that are absent at first;
 - the same with shards that lose their leader and are led anew in another term, without their locks, while the
-  transactions go on: what a leading node spares itself by ending its serving term (decision 7), and what the
+  transactions go on: what a leading node spares itself by ending its leader term (decision 7), and what the
   rules about terms, locks and versions are there for;
 - every interleaving of a coordinator's and a resolver's commands on two shards (`commands_in_every_order`).
 """

@@ -1,6 +1,6 @@
-"""The cluster's controller under faults, as nodes run it: a mistake is reported, and it ends with the serving term.
+"""The cluster's controller under faults, as nodes run it: a mistake is reported, and it ends with the leader term.
 
-A build whose controller outlived its serving term once hung real nodes, and no simulation could tell: it ran a copy.
+A build whose controller outlived its leader term once hung real nodes, and no simulation could tell: it ran a copy.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def test_shards_that_move_lose_nothing(seed: int) -> None:
 
 
 def test_a_shard_moves_under_every_fault() -> None:
-    # One node served twice in one term: commands of the second serving term counted as repeated.
+    # One node served twice in one term: commands of the second leader term counted as repeated.
     reports = [simulate(seed, minutes=MINUTES, workload="bank", nodes=5) for seed in (2, 4, 10)]
     assert not any(report.violations for report in reports), reports
     assert any(report.moves for report in reports), reports

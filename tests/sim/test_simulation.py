@@ -43,9 +43,9 @@ def test_nothing_is_wrong_under_any_fault(first: int) -> None:
 FOUND = [
     # An INSERT got the table lock of a CREATE INDEX whose outcome was not known yet: its row was not in the index.
     (3, "ddl", 3),
-    # A leadership lost while a serving term began was not asked for again: nobody served any more.
+    # A leadership lost while a leader term began was not asked for again: nobody served any more.
     (1398, "counter", 7),
-    # A shard came to be led by the leading node before it had learnt what an older serving term had prepared there.
+    # A shard came to be led by the leading node before it had learnt what an older leader term had prepared there.
     (13, "once", 3),
 ]
 """Seeds that once found a mistake: (seed, workload, nodes)."""

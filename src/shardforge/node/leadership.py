@@ -214,7 +214,7 @@ class LeadershipWatcher:
         serving_term, self.serving_term = self.serving_term, None
         if serving_term is not None:
             log.info("this node ceases to serve")
-            self._closing = asyncio.create_task(self._close(serving_term), name="end of serving term")
+            self._closing = asyncio.create_task(self._close(serving_term), name="end of leader term")
         if self._closing is not None:
             await asyncio.shield(self._closing)
 

@@ -1,7 +1,7 @@
 """Sequences of millions of items that do not keep the event loop (`turns`). PURE.
 
 Python makes, copies, compares, hashes and frees a tuple in one call, which takes a second for 100 million items. So a
-long sequence is kept as many short tuples, and whatever goes over it breathes between two of them.
+long sequence is kept as many short tuples, and whatever goes over it yields between two of them.
 
     items = frozen(iterable)        a tuple if there are few items, and `Chunks` if there are many
 
@@ -16,12 +16,12 @@ from heapq import merge
 from itertools import chain, islice, repeat
 from typing import Any, Final, TypeVar, overload
 
-from shardforge.scheduler.yielding import bury, each, yield_point
+from shardforge.scheduler.yielding import each, free_later, yield_point
 
 T = TypeVar("T")
 
 CHUNK: Final = 512
-"""So many items go by between two breaths."""
+"""So many items go by between two yields."""
 SHORT: Final = 8 * CHUNK
 """A tuple has so many items at most."""
 
@@ -43,7 +43,7 @@ class Chunks(Sequence[T]):
         self._hash: int | None = None
 
     def __del__(self) -> None:
-        bury(self._chunks.copy(), weight=CHUNK)  # a copy, because an iterator may still go over the list
+        free_later(self._chunks.copy(), weight=CHUNK)  # a copy, because an iterator may still go over the list
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _of_chunks, (self._chunks,)
@@ -52,13 +52,13 @@ class Chunks(Sequence[T]):
         return self._count
 
     def __iter__(self) -> Iterator[T]:
-        return chain.from_iterable(_breathing(self._chunks))
+        return chain.from_iterable(_yielding_between(self._chunks))
 
     def __reversed__(self) -> Iterator[T]:
-        return chain.from_iterable(map(reversed, _breathing(reversed(self._chunks))))
+        return chain.from_iterable(map(reversed, _yielding_between(reversed(self._chunks))))
 
     def __contains__(self, item: object) -> bool:
-        return any(item in chunk for chunk in _breathing(self._chunks))
+        return any(item in chunk for chunk in _yielding_between(self._chunks))
 
     @overload
     def __getitem__(self, at: int) -> T: ...
@@ -93,12 +93,12 @@ class Chunks(Sequence[T]):
 
     def _difference(self, theirs: Iterable[tuple[T, ...]]) -> tuple[tuple[Any, ...], tuple[Any, ...]] | None:
         """The first chunks that differ."""
-        pairs = zip(_breathing(self._chunks), theirs, strict=False)
+        pairs = zip(_yielding_between(self._chunks), theirs, strict=False)
         return next(((mine, other) for mine, other in pairs if mine is not other and mine != other), None)
 
     def __hash__(self) -> int:
         if self._hash is None:
-            self._hash = hash(tuple(map(hash, _breathing(self._chunks))))
+            self._hash = hash(tuple(map(hash, _yielding_between(self._chunks))))
         return self._hash
 
     def __repr__(self) -> str:
@@ -111,10 +111,10 @@ class Pile(list[T]):
     __slots__ = ()
 
     def __del__(self) -> None:
-        bury(self)
+        free_later(self)
 
 
-def _breathing(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
+def _yielding_between(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
     for chunk in chunks:
         yield chunk
         yield_point()
@@ -167,4 +167,4 @@ def _merged(runs: list[list[Any]], key: Callable[[Any], Any] | None, descending:
     try:
         yield from merge(*map(each, runs), key=key, reverse=descending)
     finally:
-        bury(runs, SHORT)  # each is short, but all end at once
+        free_later(runs, SHORT)  # each is short, but all end at once

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from sys import getrefcount
 from typing import Any, Final
 
-BURIED_AT_ONCE: Final = 10_000
+FREED_AT_ONCE: Final = 10_000
 """Rows whose end takes about a millisecond."""
-TREE_STEPS: Final = BURIED_AT_ONCE // 4
+TREE_STEPS: Final = FREED_AT_ONCE // 4
 """Objects of a tree whose end takes as long."""
 _ITEMS: Final = 64
 """Items that a container gives up at a time."""

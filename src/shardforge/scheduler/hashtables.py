@@ -15,7 +15,7 @@ from sys import getsizeof
 from typing import Any, Final, TypeVar
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import ROWS, bury, each, yield_point
+from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,7 +43,7 @@ class Divided(MutableMapping[K, V]):
 
     def __del__(self) -> None:
         weight = getsizeof(self.parts[-1]) // ENTRY_BYTES  # not its length: the places of removed keys take time too
-        bury(self.parts.copy(), weight)  # a copy: an iterator may still go over the list
+        free_later(self.parts.copy(), weight)  # a copy: an iterator may still go over the list
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
@@ -92,7 +92,7 @@ def distinct(keys: Collection[K]) -> list[K]:
 
 
 def key_set(keys: Iterable[K]) -> MutableMapping[K, None]:
-    """`set(keys)`, with a breath now and then."""
+    """`set(keys)`, yielding now and then."""
     left = iter(keys)
     found: MutableMapping[K, None] = dict.fromkeys(islice(left, ROWS))
     while some := dict.fromkeys(islice(left, ROWS)):

@@ -1,7 +1,7 @@
 """A table by key that sessions share, or that a transaction fills, and that never keeps the event loop. PURE.
 
 It is one dictionary while it is small. Keys that find this one full go to the many of a `hashtables.Divided`. Unlike
-`hashtables.roomy`, it moves no key and never breathes, so whoever holds it may rely on what it has just read.
+`hashtables.roomy`, it moves no key and never yields, so whoever holds it may rely on what it has just read.
 """
 
 from __future__ import annotations

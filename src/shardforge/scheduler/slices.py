@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 from greenlet import getcurrent
 
-from shardforge.scheduler.freeing import BURIED_AT_ONCE, freed_rows, freed_trees
+from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees
 from shardforge.scheduler.stacks import Stack
 
 T = TypeVar("T")
@@ -159,10 +159,10 @@ class Scheduler:
         self._loop_thread = get_ident()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._idle: list[Stack] = []
-        self._graves: list[Iterator[None]] = []
+        self._to_free: list[Iterator[None]] = []
         """Containers that are being freed."""
         self._trees: list[Any] = []
-        """The rest of all trees that are being freed. They share one place in `_graves`."""
+        """The rest of all trees that are being freed. They share one place in `_to_free`."""
         self._queue: deque[asyncio.Future[None]] = deque()
         """Long work that waits for its next slice. However much there is, the others run between any two slices."""
         self._rests = 0
@@ -193,7 +193,7 @@ class Scheduler:
         if loop is not self._loop:  # a thread may run one loop after another, and the earlier one serves no queue
             self._loop = loop
             self._queue.clear()
-            self._graves, self._trees = [], []
+            self._to_free, self._trees = [], []
         return loop
 
     def next_slice(self) -> asyncio.Future[None]:
@@ -316,16 +316,16 @@ class Scheduler:
         assert self.running is not None, "only preemptible work stops"
         self.running.caller.switch([awaited, _STOPPED])
 
-    def bury(self, rows: list[Any], weight: int) -> None:
-        """See `yielding.bury`."""
-        if len(rows) * weight > BURIED_AT_ONCE and self._frees_later():
-            self._bury(freed_rows(rows, BURIED_AT_ONCE // weight or 1))
+    def free_later(self, rows: list[Any], weight: int) -> None:
+        """See `yielding.free_later`."""
+        if len(rows) * weight > FREED_AT_ONCE and self._frees_later():
+            self._free_later(freed_rows(rows, FREED_AT_ONCE // weight or 1))
 
-    def bury_tree(self, tree: Any) -> None:
-        """See `yielding.bury_tree`."""
+    def free_tree_later(self, tree: Any) -> None:
+        """See `yielding.free_tree_later`."""
         if self._frees_later():
             if not self._trees:
-                self._bury(freed_trees(self._trees))
+                self._free_later(freed_trees(self._trees))
             self._trees.append(tree)
 
     def _frees_later(self) -> bool:
@@ -337,23 +337,23 @@ class Scheduler:
             return False
         return True
 
-    def _bury(self, freed: Iterator[None]) -> None:
-        self._graves.append(freed)
-        if len(self._graves) == 1:  # not at once: the garbage collector may bury amid a change of the queue
-            asyncio.get_running_loop().call_soon(self._queue_graves)
+    def _free_later(self, freed: Iterator[None]) -> None:
+        self._to_free.append(freed)
+        if len(self._to_free) == 1:  # not at once: the garbage collector may call this amid a change of the queue
+            asyncio.get_running_loop().call_soon(self._queue_to_free)
 
-    def _queue_graves(self) -> None:
+    def _queue_to_free(self) -> None:
         """Freeing is long work too. It has every other slice, so it keeps up with all other work."""
         self.next_slice().add_done_callback(self._free_some)
         self._queue.insert(1, self._queue.pop())
 
     def _free_some(self, _slice: object) -> None:
-        for _ in self._graves[0]:
+        for _ in self._to_free[0]:
             break
         else:
-            del self._graves[0]
-        if self._graves:
-            self._queue_graves()
+            del self._to_free[0]
+        if self._to_free:
+            self._queue_to_free()
 
 
 def _begin(begins: asyncio.Future[None]) -> None:

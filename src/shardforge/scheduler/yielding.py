@@ -143,24 +143,24 @@ def _parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
         yield_point()
 
 
-def bury(rows: list[Any], weight: int = 1) -> None:
+def free_later(rows: list[Any], weight: int = 1) -> None:
     """Have many rows that nobody needs any more freed little by little, not when the list goes.
 
     `weight`: the end of one takes as long as that of so many small rows.
     """
-    _current().bury(rows, weight)
+    _current().free_later(rows, weight)
 
 
-def bury_tree(tree: Any) -> None:
+def free_tree_later(tree: Any) -> None:
     """Have objects in one another freed little by little."""
-    _current().bury_tree(tree)
+    _current().free_tree_later(tree)
 
 
-class Burial:
-    """A field that buries a tree when it goes itself, for an object that has the tree in another field."""
+class LaterFree:
+    """A field that frees a tree in pieces when it goes itself, for an object that has the tree in another field."""
 
     def __init__(self, tree: Any) -> None:
         self._tree = tree
 
     def __del__(self) -> None:
-        bury_tree(self._tree)
+        free_tree_later(self._tree)

@@ -190,7 +190,7 @@ class SimNode:
         return self.sessions.begin(work)
 
     def begin_reading(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run the work of a client that the node answers as a follower. It may outlive a serving term."""
+        """Run the work of a client that the node answers as a follower. It may outlive a leader term."""
         return self.sessions.begin_reading(work)
 
     async def follower_session(self, level: str) -> Session | None:

@@ -29,11 +29,11 @@ class SimSessions:
 
     @property
     def instance(self) -> Instance | None:
-        """What those of the serving term belong to, while there is one."""
+        """What those of the leader term belong to, while there is one."""
         return self.connected.instance
 
     def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Work that ends with the serving term."""
+        """Work that ends with the leader term."""
         return _among(self._clients, work)
 
     def begin_reading(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -41,11 +41,11 @@ class SimSessions:
         return _among(self._readers, work)
 
     def serve(self, instance: Instance) -> None:
-        """Let sessions of a serving term begin."""
+        """Let sessions of a leader term begin."""
         self.connected.serve(instance)
 
     async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
-        """End the sessions of the serving term."""
+        """End the sessions of the leader term."""
         await self.connected.end_term(reason, patience)
         await _cancelled(self._clients)
 
@@ -54,7 +54,7 @@ class SimSessions:
         await _cancelled(self._readers)
 
     async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a serving term."""
+        """Return when no client has anything to claim in a leader term."""
         await self.connected.claims_made(term)
 
     async def end(self) -> None:

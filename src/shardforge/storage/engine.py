@@ -81,7 +81,7 @@ class InTurns:
     __slots__ = ("first", "get", "pinned", "scan")
 
     def __init__(self, engine: Engine) -> None:
-        self.pinned = partial(engine.pinned, breathes=True)
+        self.pinned = partial(engine.pinned, yields=True)
         self.get = engine.get
         self.first = engine.first
         self.scan = engine.scan_in_turns
@@ -115,8 +115,8 @@ class Engine(Reader, Protocol):
     damage: DamageError | None
     """The first damage that anybody met here, readers of snapshots included."""
 
-    def pinned(self, *, breathes: bool = False) -> Reader | None:
-        """See `Reader`. `breathes`: it yields while it reads a large value."""
+    def pinned(self, *, yields: bool = False) -> Reader | None:
+        """See `Reader`. `yields`: it yields while it reads a large value."""
         ...
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:

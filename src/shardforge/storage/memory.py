@@ -234,7 +234,7 @@ class MemoryEngine:
             self._snapshots.add(snapshot)
         return snapshot
 
-    def pinned(self, *, breathes: bool = False) -> None:
+    def pinned(self, *, yields: bool = False) -> None:
         """Each snapshot makes writes dearer, so scans step over all versions here."""
 
     def forget(self, snapshot: MemorySnapshot) -> None:

@@ -20,7 +20,7 @@ from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). Timestamp 0 with None: the key has no version."""
 
-_BURIED_AT_ONCE: Final = 4
+_FREED_AT_ONCE: Final = 4
 ABSENT: Final[Entry] = (0, None)
 _ENTRY_OVERHEAD: Final = 200
 """Bytes of two dictionary slots, a tuple and two bytes objects."""
@@ -64,12 +64,12 @@ class CacheMemory:
     def _doom(self, entries: KeyTable[Entry]) -> None:
         self._doomed += [part for part in entries.parts() if part]
 
-    def bury(self) -> None:
+    def free_later(self) -> None:
         """Free some of what is doomed, faster than entries are added."""
         doomed = self._doomed
         if doomed:
             last = doomed[-1]
-            for _ in range(_BURIED_AT_ONCE):
+            for _ in range(_FREED_AT_ONCE):
                 if not last:
                     doomed.pop()
                     break
@@ -161,6 +161,6 @@ class NewestCache:
         memory.filled = filled
         young[key] = entry
         if replaced is None:
-            memory.bury()
+            memory.free_later()
         if filled > memory.budget:
             memory.turn()

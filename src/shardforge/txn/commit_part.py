@@ -70,7 +70,7 @@ class CommitPart:
         return len(self.writes) <= KEYS_MAX and largest_value(self.writes) > COMMAND_BYTES_MAX
 
     def large_commit(self, txn: TxnId, floor: Timestamp, written: list[bytes]) -> PendingCommit:
-        """A pending commit of many keys that no scan has to sort. `written`: the keys of `writes`. It breathes."""
+        """A pending commit of many keys that no scan has to sort. `written`: the keys of `writes`. It yields."""
         keys = Pile(each(self.streamed))
         keys += each(written)
         if not self.loaded:

@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError, QueryError, StorageError, disk_ful
 from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, preemptible, yield_now
+from shardforge.scheduler.yielding import free_later, preemptible, yield_now
 from shardforge.shard.command import Clear, Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
@@ -361,9 +361,9 @@ class Coordinator:
             for key, held in locks.items():
                 held.participant.locks.release(key, txn)
         if transaction.lock_log:
-            bury(transaction.lock_log)
+            free_later(transaction.lock_log)
         if transaction.reads is not None:
-            bury(transaction.reads.spans)
+            free_later(transaction.reads.spans)
 
     def abandon(self, transaction: Transaction) -> None:
         """The transaction is not committed, and cannot be any more: the same, and its intents are taken back."""

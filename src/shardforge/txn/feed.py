@@ -23,7 +23,7 @@ from typing import NamedTuple
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import bury, each, parts, run_preemptible, yield_now
+from shardforge.scheduler.yielding import each, free_later, parts, run_preemptible, yield_now
 from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -108,7 +108,7 @@ class Feed:
     def _forget_hints(self) -> None:
         """Drop the hints. Scans find out what they said, until all of them are resolved."""
         self._unsure = max(self._unsure, self._hinted)
-        bury(self._hints)
+        free_later(self._hints)
         self._hints = []
         self._scan_due = True
 

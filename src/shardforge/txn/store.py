@@ -425,7 +425,7 @@ class Store:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def metrics(self) -> Metrics:
-        """Figures of this leader term for monitoring; the node adds what exists without one."""
+        """Metrics of this leader term for monitoring; the node adds what exists without one."""
         commits = {shard.replica.id: list(shard.pending.commits.values()) for shard in self.participants}
         every_commit = [commit for found in commits.values() for commit in found]
         prepared = [commit for commit in every_commit if commit.orphan or commit.values is not None]

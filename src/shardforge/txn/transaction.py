@@ -19,7 +19,7 @@ from shardforge.errors import QueryError, TransactionError, serialization_failur
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, each, yield_now, yield_point
+from shardforge.scheduler.yielding import each, free_later, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
@@ -570,7 +570,7 @@ class Transaction:
         """Forget the savepoint and later ones; their writes and locks stay."""
         del self._savepoints[savepoint:]
         if not self._savepoints:
-            bury(self.lock_log)
+            free_later(self.lock_log)
             self.lock_log = []
             self.writes.forget_undo()
 

@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
-from shardforge.scheduler.yielding import bury_tree, each, parts, yield_point
+from shardforge.scheduler.yielding import each, free_tree_later, parts, yield_point
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
@@ -176,7 +176,7 @@ class WriteBuffer:
 
     def _forget_order(self) -> None:
         if self._ordered is not None and len(self._ordered) > KEYS_MAX:
-            bury_tree(vars(self._ordered))
+            free_tree_later(vars(self._ordered))
         self._ordered = None
 
     def _give_spare(self) -> None:

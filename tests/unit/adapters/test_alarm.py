@@ -1,4 +1,4 @@
-"""Work that never breathes is stopped by the alarm, in the modules and at the places where that does no harm."""
+"""Work that never yields is stopped by the alarm, in the modules and at the places where that does no harm."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long documents, hstores, vectors, multiranges and shapes give the answers of short ones, and breathe."""
+"""Long documents, hstores, vectors, multiranges and shapes give the answers of short ones, and yield."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from shardforge.sql.types.json.codecs import format_jsonb, parse_json, parse_jso
 from shardforge.sql.types.json.long_trees import LongList, LongObject
 from shardforge.sql.types.values import Array, Jsonb
 from shardforge.storage.rows import valuecodec
-from tests.breaths import Counting
 from tests.golden.calls import Settings, context
+from tests.yields import Counting
 
 pytestmark = pytest.mark.interpreted
 
@@ -41,13 +41,13 @@ ONE = Jsonb(Decimal(1))
 
 
 class Noting(Counting):
-    """Also keeps what is buried."""
+    """Also keeps what is freed later."""
 
     def __init__(self) -> None:
         super().__init__()
         self.trees: list[Any] = []
 
-    def bury_tree(self, tree: Any) -> None:
+    def free_tree_later(self, tree: Any) -> None:
         self.trees.append(tree)
 
 
@@ -86,7 +86,7 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("title", TEXTS)
-def test_a_long_value_breathes_on_each_way_and_comes_back(title: str, pacer: Noting) -> None:
+def test_a_long_value_yields_on_each_way_and_comes_back(title: str, pacer: Noting) -> None:
     oid = oid_of(title.split()[0])
     stored = valuecodec.variable(oid)
     value: Any = TEXTS[title]
@@ -98,9 +98,9 @@ def test_a_long_value_breathes_on_each_way_and_comes_back(title: str, pacer: Not
         stored.decode,
         types.output_function(oid, SETTINGS),
     ):
-        before = pacer.breaths
+        before = pacer.yields
         value = step(value)
-        assert pacer.breaths - before >= COUNT // 1_000
+        assert pacer.yields - before >= COUNT // 1_000
     assert value == TEXTS[title]
 
 
@@ -121,7 +121,7 @@ def test_the_key_of_a_long_text_is_made_in_pieces(descending: bool, pacer: Notin
     key_of = keys.key_encoder([(oids.TEXT, descending, False)])
     short = key_of(["ä\0"])
     assert key_of(["ä\0" * sliced.PIECE]) == short[:1] + short[1:-2] * sliced.PIECE + short[-2:]
-    assert pacer.breaths >= 4
+    assert pacer.yields >= 4
 
 
 CHANGES: dict[str, Callable[[Jsonb, str], Jsonb]] = {
@@ -139,9 +139,9 @@ CHANGES: dict[str, Callable[[Jsonb, str], Jsonb]] = {
 @pytest.mark.parametrize(("text", "key"), [(OBJECT, "k77"), (LIST, "77")], ids=["object", "list"])
 def test_a_changed_document_is_long_too_and_equals_a_plain_one(name: str, text: str, key: str, pacer: Noting) -> None:
     value, expected = parse_jsonb(text), CHANGES[name](plain(text), key)
-    before = pacer.breaths
+    before = pacer.yields
     found = CHANGES[name](value, key)
-    assert pacer.breaths - before >= COUNT // 1_000
+    assert pacer.yields - before >= COUNT // 1_000
     assert isinstance(found.value, LongList | LongObject)
     assert format_jsonb(found) == format_jsonb(expected)
     assert (found, hash(found)) == (expected, hash(expected))
@@ -162,7 +162,7 @@ def test_long_documents_are_ordered_with_short_ones() -> None:
     assert all(a < b and not b < a for a, b in pairwise(values))
 
 
-def test_a_part_of_a_document_is_buried_when_it_goes_last(pacer: Noting) -> None:
+def test_a_part_of_a_document_is_freed_later_when_it_goes_last(pacer: Noting) -> None:
     part = binary.object_field(parse_jsonb('{"a": ' + LIST + "}"), "a")
     for tree in pacer.trees:
         tree.clear()
@@ -171,7 +171,7 @@ def test_a_part_of_a_document_is_buried_when_it_goes_last(pacer: Noting) -> None
     assert [len(tree) for tree in pacer.trees] == [COUNT]
 
 
-def test_what_was_read_before_an_error_is_buried(pacer: Noting) -> None:
+def test_what_was_read_before_an_error_is_freed_later(pacer: Noting) -> None:
     with pytest.raises(QueryError, match="invalid input syntax"):
         parse_jsonb(LIST[:-1])
     assert any(len(tree) >= COUNT - 1 for tree in pacer.trees)
@@ -182,7 +182,7 @@ def test_an_error_quotes_both_ends_of_a_huge_token(pacer: Noting) -> None:
     with pytest.raises(QueryError) as error:
         parse_json(token)
     assert error.value.detail == QueryError("", detail=f'Token "{token}" is invalid.').detail
-    assert pacer.breaths >= 10
+    assert pacer.yields >= 10
 
 
 def test_a_word_or_tag_longer_than_a_window_is_one_token(pacer: Noting) -> None:

@@ -63,7 +63,7 @@ def outcome(parse, text):
 def test_others_have_turns_while_it_is_read(parse, parts, expected, pacer):
     first, repeated, last = parts
     assert repr(outcome(parse, first + repeated * MANY + last)) == repr(expected)
-    assert pacer.breaths >= 10 or expected == "22P02"
+    assert pacer.yields >= 10 or expected == "22P02"
 
 
 def test_a_shortened_number_is_the_same_number(monkeypatch):
@@ -115,9 +115,9 @@ def test_windows_read_and_refuse_what_one_call_does(window, monkeypatch):
 def test_a_long_string_of_json_is_passed_over_in_pieces(pacer):
     text = '["' + "a" * MANY + '", 1]'
     assert parse_json(text) is text
-    before = pacer.breaths
+    before = pacer.yields
     assert [(item.start, item.end) for item in outline(text).items] == [(1, MANY + 3), (MANY + 5, MANY + 6)]
-    assert min(before, pacer.breaths - before) >= 10
+    assert min(before, pacer.yields - before) >= 10
 
 
 def test_an_error_that_quotes_a_huge_value_keeps_its_beginning_and_end():

@@ -24,7 +24,7 @@ from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.contrib import cube, ltree
 from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.registry import input_function, send_function
-from tests.breaths import Counting
+from tests.yields import Counting
 
 TIMES = 20_000
 BLANKS = " " * 200_000
@@ -72,7 +72,7 @@ def test_a_long_text_is_read_in_pieces(name: str, pacer: Counting) -> None:
     found, expected = CASES[name]()
     is_equal = found == expected  # pytest would take minutes to show a difference
     assert is_equal
-    assert pacer.breaths >= 2 or pacer.threads
+    assert pacer.yields >= 2 or pacer.threads
 
 
 class Whole(str):
@@ -110,4 +110,4 @@ def test_a_long_part_is_replaced_at_each_place(monkeypatch: pytest.MonkeyPatch, 
     for _ in range(3000):
         whole, sought = ("".join(draw.choices("aaab", k=draw.randint(1, most))) for most in (40, 9))
         assert sliced.replaced(whole, sought, "-") == whole.replace(sought, "-"), (whole, sought)
-    assert pacer.breaths
+    assert pacer.yields

@@ -1,4 +1,4 @@
-"""Functions that work through a long value in pieces give the answer of one pass, and breathe between the pieces."""
+"""Functions that work through a long value in pieces give the answer of one pass, and yield between the pieces."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
 from shardforge.sql.types.datetime.tokens import tokenize
 from shardforge.sql.types.json.codecs import format_tree, ordered_object
 from shardforge.sql.types.values import Array
-from tests.breaths import Counting
 from tests.golden.calls import Settings, context
+from tests.yields import Counting
 
 TIMES = 20_000
 MIXED = "äΣ'\"\\ ,ßİx\n" * TIMES
@@ -121,7 +121,7 @@ def test_the_answer_is_that_of_one_pass(name: str, pacer: Counting) -> None:
     found, expected = CASES[name]()
     same = found == expected  # a report of the difference would take minutes
     assert same
-    assert pacer.breaths >= 2
+    assert pacer.yields >= 2
 
 
 @pytest.mark.parametrize("form", ["NFC", "NFD", "NFKC", "NFKD"])
@@ -134,7 +134,7 @@ def test_normalization_in_pieces(form: Any, pacer: Counting, monkeypatch: pytest
         assert normalization.normalize(given, form) == expected
         assert normalization.is_normalized(expected, form)
         assert not normalization.is_normalized(expected + given, form)
-    assert pacer.breaths >= 40
+    assert pacer.yields >= 40
 
 
 def test_no_piece_begins_with_a_character_that_joins_the_previous() -> None:

@@ -20,12 +20,12 @@ from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib import hstore
 from shardforge.sql.types.json import jsonpath
 from shardforge.sql.types.values import Array, Jsonb
-from tests.breaths import Counting
 from tests.golden.calls import Settings, context
+from tests.yields import Counting
 
 PARTS = 20_000
 EACH = PARTS // 1_000
-"""So many breaths at least: one for each thousand parts."""
+"""So many yields at least: one for each thousand parts."""
 
 
 TEXTS = {
@@ -52,7 +52,7 @@ def test_reading_a_long_text(name: str, pacer: Counting) -> None:
     refused = {"cube": QueryError, "tsquery": RecursionError}.get(name)  # too many dimensions, too deep
     with nullcontext() if refused is None else pytest.raises(refused):
         read(TEXTS[name])
-    assert pacer.breaths >= EACH
+    assert pacer.yields >= EACH
 
 
 WORDS = "word, " * PARTS
@@ -91,7 +91,7 @@ def test_a_function_of_a_long_value(signature: str, pacer: Counting) -> None:
     assert call is not None
     with suppress(QueryError) if name == "to_date" else nullcontext():  # the text is no date of that form
         call.call(*([context(Settings())] if call.needs_context else []), *CALLS[signature])
-    assert pacer.breaths >= EACH
+    assert pacer.yields >= EACH
 
 
 WORD = "a\\b" * 100_000
@@ -139,12 +139,12 @@ def test_what_is_read_at_once_has_a_limit(name):
 
 def test_many_short_parameters(pacer):
     assert formats.decoded([b"1"] * PARTS, [int] * PARTS) == [1] * PARTS
-    assert pacer.breaths >= EACH
+    assert pacer.yields >= EACH
 
 
 def test_the_likeness_of_long_texts(pacer: Counting) -> None:
     assert pg_trgm.word_similarity("xyz", WORDS) == 0
-    assert pacer.breaths >= PARTS
+    assert pacer.yields >= PARTS
 
 
 def test_a_path_pattern_with_many_stars_is_not_tried_in_every_way() -> None:

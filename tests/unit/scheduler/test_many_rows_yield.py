@@ -9,9 +9,9 @@ import pytest
 from shardforge.keys import prefix_end
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn import feed
-from tests.breaths import loops_without_breath
 from tests.inprocess import failure, run, running_node, session_of
 from tests.peers import until
+from tests.yields import loops_without_yield
 
 pytestmark = pytest.mark.interpreted  # a compiled module has no lines
 
@@ -65,7 +65,7 @@ async def test_no_loop_goes_over_all_rows(name):
     before, statement = CASES[name]
     async with running_node() as node:
         session = await filled(node, before)
-        assert await loops_without_breath(run(session, statement), ROWS) == []
+        assert await loops_without_yield(run(session, statement), ROWS) == []
 
 
 @pytest.mark.parametrize("remembered", [10, 2 * ROWS])
@@ -81,17 +81,17 @@ async def test_a_feed_takes_a_transaction_of_many_rows(monkeypatch, remembered):
             await run(session, "DELETE FROM t WHERE id = 1")
             await settled(node)
             now = coordinator.oracle.last
-            assert await loops_without_breath(changes.up_to(now), ROWS) == []
+            assert await loops_without_yield(changes.up_to(now), ROWS) == []
             found = await changes.up_to(now)
         assert (len(found.keys), len(found.old), len(found.new)) == (ROWS, ROWS, ROWS - 1)
 
 
-async def test_a_loop_without_a_breath_is_found():
+async def test_a_loop_without_a_yield_is_found():
     async def work():
         for number in range(ROWS):
             prefix_end(b"%d" % number)
 
-    assert await loops_without_breath(work(), ROWS)
+    assert await loops_without_yield(work(), ROWS)
 
 
 @pytest.mark.parametrize("changed", [1, ROWS])

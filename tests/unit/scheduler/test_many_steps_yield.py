@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardforge.scheduler import yielding
-from tests.breaths import Counting
 from tests.inprocess import run, run_script, running_node, session_of
+from tests.yields import Counting
 
 pytestmark = pytest.mark.interpreted
 
@@ -28,13 +28,13 @@ async def test_each_step_may_end_a_turn(name):
     async with running_node() as node:
         session, counting = session_of(node), Counting()
         await run(session, TWICE)
-        await run_script(session, CASES[name])  # binding breathes too: the second run has the plan
+        await run_script(session, CASES[name])  # binding yields too: the second run has the plan
         yielding.use(counting)
         try:
             await run_script(session, CASES[name])
         finally:
             yielding.use(None)
-        assert counting.breaths >= STEPS
+        assert counting.yields >= STEPS
 
 
 async def test_a_parameter_that_is_set_again_and_again_is_undone_in_one_step():

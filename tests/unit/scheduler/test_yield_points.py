@@ -1,4 +1,4 @@
-"""Loops over many things give others their turns: each breath is counted, whatever the time."""
+"""Loops over many things give others their turns: each yield is counted, whatever the time."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from shardforge.sql.plan.explain_expressions import Namer
 from shardforge.sql.types import oids
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteBuffer, WriteMemory
-from tests.breaths import Counting
 from tests.inprocess import running_node
 from tests.wire import TRUSTING, Wire, query
+from tests.yields import Counting
 
 COUNT = 5000
 
@@ -29,20 +29,20 @@ COUNT = 5000
 async def test_wide_rows_on_their_way_to_a_client_that_reads_fast(pacer: Counting) -> None:
     wide = ", ".join(["g"] * 1000)
     async with running_node(TRUSTING) as node, await Wire.connect(node) as client:
-        breaths = []
+        yields = []
         for outputs in ("count(*)", "*"):
-            with patch.object(output, "yield_point", wraps=yielding.yield_point) as breathed:
+            with patch.object(output, "yield_point", wraps=yielding.yield_point) as yielded:
                 await client.ask(query(f"SELECT {outputs} FROM (SELECT {wide} FROM generate_series(1, 60) g) x"))
-            breaths.append(breathed.call_count)
-    assert breaths[0] == 0
-    assert breaths[1] >= 60 * 1000 // backend.CELLS_AT_ONCE
+            yields.append(yielded.call_count)
+    assert yields[0] == 0
+    assert yields[1] >= 60 * 1000 // backend.CELLS_AT_ONCE
 
 
 def test_a_portion_of_a_scan(pacer: Counting) -> None:
     rows = iter([(b"%d" % number, b"") for number in range(COUNT)])
     found, more = mvcc.portion(rows, COUNT)
     assert (len(found), more) == (COUNT, True)
-    assert pacer.breaths >= COUNT // yielding.ROWS
+    assert pacer.yields >= COUNT // yielding.ROWS
 
 
 def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> None:
@@ -51,20 +51,20 @@ def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> N
     rows: list[Any] = [(Decimal(number % 7) or None,) for number in range(COUNT)]
     sort(rows, None)
     assert rows == [(None,)] * rows.count((None,)) + sorted([row for row in rows if row != (None,)], reverse=True)
-    assert pacer.breaths >= 3 * COUNT // yielding.ROWS
+    assert pacer.yields >= 3 * COUNT // yielding.ROWS
 
 
 def test_what_compares_slowly_is_sorted_in_smaller_portions(pacer: Counting) -> None:
     order = order_of([Descending(number) for number in range(COUNT)])
     assert order == list(range(COUNT))[::-1]
-    assert pacer.breaths >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
+    assert pacer.yields >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
 
 
 def test_a_long_condition_as_text(pacer: Counting) -> None:
     one = tree.Const(1, oids.INT4)
     text = Namer({}).of(tree.BoolOp("or", (one,) * COUNT))
     assert text.count(" OR ") == COUNT - 1
-    assert pacer.breaths >= COUNT
+    assert pacer.yields >= COUNT
 
 
 def test_writes_that_have_become_intents_are_forgotten(pacer: Counting) -> None:
@@ -74,7 +74,7 @@ def test_writes_that_have_become_intents_are_forgotten(pacer: Counting) -> None:
         writes.set(key, b"")
     writes.became_intents([(key, b"") for key in keys], keys)
     assert not writes.values
-    assert pacer.breaths >= COUNT // yielding.ROWS
+    assert pacer.yields >= COUNT // yielding.ROWS
 
 
 def test_the_pattern_of_text_search_is_made_on_a_thread(pacer: Counting, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,4 +87,4 @@ def test_the_pattern_of_text_search_is_made_on_a_thread(pacer: Counting, monkeyp
 def test_rows_of_many_columns(pacer: Counting) -> None:
     encoders = [lambda value: b"%d" % value] * 1000
     backend.data_rows([tuple(range(1000))] * 50, encoders, [])
-    assert pacer.breaths >= 50 * 1000 // (backend.CELLS_AT_ONCE + 1000)
+    assert pacer.yields >= 50 * 1000 // (backend.CELLS_AT_ONCE + 1000)

@@ -31,19 +31,19 @@ pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in th
 
 @pytest.fixture(autouse=True)
 def short_turns(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Every turn is over at once, so that each breath is seen."""
+    """Every turn is over at once, so that each yield is seen."""
     monkeypatch.setattr(slices, "SLICE_SECONDS", -1.0)
     yielding.use(slices.Scheduler(perf_counter))
     yield
     yielding.use(None)
 
 
-def deep(breaths: int, depth: int = 20) -> int:
+def deep(yields: int, depth: int = 20) -> int:
     if depth:
-        return deep(breaths, depth - 1)
-    for _ in range(breaths):
+        return deep(yields, depth - 1)
+    for _ in range(yields):
         yielding.yield_point()
-    return breaths
+    return yields
 
 
 async def counting(until: asyncio.Future[object]) -> int:
@@ -55,7 +55,7 @@ async def counting(until: asyncio.Future[object]) -> int:
     return count
 
 
-async def test_others_have_a_turn_at_each_breath() -> None:
+async def test_others_have_a_turn_at_each_yield() -> None:
     async def work() -> int:
         await asyncio.sleep(0)
         return deep(50)
@@ -131,7 +131,7 @@ async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
         await run(writer, "CREATE TABLE u (id int PRIMARY KEY, n int)")
         await run(writer, "INSERT INTO t SELECT g / 90, g, 0 FROM generate_series(0, 2000) g")
         await run(writer, "INSERT INTO u SELECT g, 0 FROM generate_series(0, 2000) g")
-        long = "md5(repeat('x', 30000000 + t.id % 2)) <> ''"  # it breathes between the two tables
+        long = "md5(repeat('x', 30000000 + t.id % 2)) <> ''"  # it yields between the two tables
         query = f"SELECT t.n - u.n FROM t JOIN u ON u.id = t.id WHERE t.k = 0 AND t.id = 1 AND {long}"
         both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
         await run(writer, both)
@@ -220,14 +220,14 @@ async def test_work_that_is_not_paced_may_wait_for_its_next_turn() -> None:
     assert await counting(asyncio.ensure_future(work())) > 1
 
 
-async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial_goes() -> None:
+async def test_objects_of_any_class_are_freed_little_by_little_when_their_holder_goes() -> None:
     class Leaf:
         """Counted as long as it is there."""
 
-    leaves = [Leaf() for _ in range(3 * freeing.BURIED_AT_ONCE)]
+    leaves = [Leaf() for _ in range(3 * freeing.FREED_AT_ONCE)]
     alive, shared = weakref.WeakSet(leaves), [leaves[0]]
-    burial = yielding.Burial(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
-    del leaves, burial
+    later_free = yielding.LaterFree(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
+    del leaves, later_free
     left = [len(alive)]
     while len(alive) > 1:
         await asyncio.sleep(0)
@@ -237,21 +237,21 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_burial
 
 
 async def test_many_rows_are_freed_little_by_little() -> None:
-    rows = list(range(5 * freeing.BURIED_AT_ONCE))
-    yielding.bury(rows)
+    rows = list(range(5 * freeing.FREED_AT_ONCE))
+    yielding.free_later(rows)
     left = [len(rows)]
     while rows:
         await asyncio.sleep(0)
         left.append(len(rows))
     assert len(left) > 5
     few = [1, 2]
-    yielding.bury(few)
+    yielding.free_later(few)
     await asyncio.sleep(0)
     assert few == [1, 2], "they go with the list"
 
 
 async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, rows, order = 0.0, list(range(4 * freeing.BURIED_AT_ONCE)), ""
+    now, rows, order = 0.0, list(range(4 * freeing.FREED_AT_ONCE)), ""
     monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
     yielding.use(slices.Scheduler(lambda: now))
 
@@ -264,7 +264,7 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
 
     workers = asyncio.gather(*[yielding.preemptible(work()) for _ in range(5)])
     await asyncio.sleep(0)
-    yielding.bury(rows)
+    yielding.free_later(rows)
     while left := len(rows):
         await asyncio.sleep(0)
         order += "." if len(rows) == left else "f"
@@ -277,7 +277,7 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
     class Leaf(str):
         __slots__ = ("__weakref__",)
 
-    many = 5 * freeing.BURIED_AT_ONCE
+    many = 5 * freeing.FREED_AT_ONCE
     alive = weakref.WeakSet[Leaf]()
     document = Jsonb(LongList([[{"b": Leaf(number)} for number in range(many)], ["kept"]]))
     alive.update(item["b"] for item in document.value[0])
@@ -288,11 +288,11 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
         await asyncio.sleep(0)
         left.append(len(alive))
     assert left[0] == many
-    assert max(before - after for before, after in itertools.pairwise(left)) <= freeing.BURIED_AT_ONCE
+    assert max(before - after for before, after in itertools.pairwise(left)) <= freeing.FREED_AT_ONCE
     assert other.value == ["kept"]
 
 
-async def test_work_inside_of_other_work_breathes() -> None:
+async def test_work_inside_of_other_work_yields() -> None:
     async def inner() -> int:
         return deep(10)
 
@@ -330,7 +330,7 @@ async def test_errors_and_results_come_through() -> None:
 
     with pytest.raises(KeyError, match="a"):
         await yielding.preemptible(fails())
-    assert deep(3) == 3, "outside of paced work a breath does nothing"
+    assert deep(3) == 3, "outside of paced work a yield does nothing"
 
 
 async def test_work_that_is_only_tried_is_declined() -> None:

@@ -104,7 +104,7 @@ def test_nothing_changes_a_sealed_shard_but_a_seal() -> None:
     assert machine.apply(late) == [APPLIED]
     assert machine.state.refused == (1,), "the leading node learns what became of it"
     assert machine.apply(Begin(SERVING_TERM + 1), _commit(HIGH, 7)) == [APPLIED, REFUSED]
-    assert machine.apply(Seal(SERVING_TERM, sealed=False)) == [REFUSED], "an older serving term's"
+    assert machine.apply(Seal(SERVING_TERM, sealed=False)) == [REFUSED], "an older leader term's"
     assert machine.sealed
     assert machine.apply(Seal(SERVING_TERM + 1, sealed=False), _commit(HIGH, 8)) == [APPLIED, APPLIED]
     assert mvcc.version_at(machine.engine, HIGH, 7) == mvcc.Version(HIGH, 5, b"x")

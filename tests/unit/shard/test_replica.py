@@ -333,7 +333,7 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert mvcc.newest(again.engine, A).value == b"kept"
-    assert not store.stands, "another serving term begins with the new replica"
+    assert not store.stands, "another leader term begins with the new replica"
     await store.close()
     blocking.close()
     data.close()

@@ -11,7 +11,7 @@ from functools import cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.functions.strings.collators import LOOSE
+from shardforge.sql.functions.strings.collators import NONDETERMINISTIC
 
 UTF8: Final = 6
 """The number of the encoding in pg_collation."""
@@ -89,16 +89,16 @@ def renumbered(name: str, oid: int) -> str:
     return f"{oid}{name[name.index(':') :]}"
 
 
-def is_loose(name: str) -> bool:
+def is_nondeterministic(name: str) -> bool:
     """Whether different texts may be equal: whether a collation is not deterministic."""
-    return (locale_of(name) or "").startswith(LOOSE)
+    return (locale_of(name) or "").startswith(NONDETERMINISTIC)
 
 
 def locale_of(name: str) -> str | None:
     """The language whose order a collation has; None for byte order."""
     own = _REFERENCE.fullmatch(name)
     if own is not None:
-        return (LOOSE + own[3] if own[2] == "n" else own[3]) or None
+        return (NONDETERMINISTIC + own[3] if own[2] == "n" else own[3]) or None
     if not name or name in BYTE_ORDERS:
         return None
     known = _languages().get(name)

@@ -40,7 +40,7 @@ class Inheritance(msgspec.Struct, frozen=True):
     """The origin of each inherited check, by oid."""
 
 
-class FamilyMap:
+class InheritanceMap:
     """Finds a row's table in an inheritance tree, by its `OWNER_COLUMN`. A new row is in the table that is named."""
 
     def __init__(self, named: int) -> None:

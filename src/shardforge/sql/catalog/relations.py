@@ -94,7 +94,7 @@ class AdvisoryLock(NamedTuple):
     granted: bool
 
 
-class DatabaseFigures(NamedTuple):
+class DatabaseMetrics(NamedTuple):
     """What pg_stat_database shows of one database, since the node began to serve."""
 
     committed: int
@@ -105,7 +105,7 @@ class DatabaseFigures(NamedTuple):
     deleted: int
 
 
-class TableFigures(NamedTuple):
+class TableMetrics(NamedTuple):
     """What pg_stat_user_tables shows of one table, since the node began to serve."""
 
     scans: int
@@ -153,11 +153,11 @@ class VirtualContext(Protocol):
         """When the node started, in microseconds since 2000."""
         ...
 
-    def database_figures(self, name: str) -> DatabaseFigures:
+    def database_metrics(self, name: str) -> DatabaseMetrics:
         """What was done in a database."""
         ...
 
-    def table_figures(self, table: Table) -> TableFigures:
+    def table_metrics(self, table: Table) -> TableMetrics:
         """What was done with a table, and how many rows it has."""
         ...
 

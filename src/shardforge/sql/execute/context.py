@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import bury, each, yield_point
+from shardforge.scheduler.yielding import each, free_later, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
@@ -244,7 +244,7 @@ class Run:
         while self.after:
             queued, self.after = self.after, []
             await self.follow([pending for pending in each(queued) if not deferral.defers(pending)])
-            bury(queued)
+            free_later(queued)
 
     async def follow(self, queued: list[Pending]) -> None:
         """Do work that has waited. Each part sees all that was written before it."""
@@ -257,7 +257,7 @@ class Run:
             await pending.work(self)
             yield_point()
         transaction.writes.hidden = None
-        bury(queued)
+        free_later(queued)
 
     def see(self, rows: int) -> None:
         """Count rows that were read of a table. Raises ManyRowsError."""

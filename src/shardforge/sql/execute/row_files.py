@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import bury, each, yield_point
+from shardforge.scheduler.yielding import each, free_later, yield_point
 from shardforge.sql.execute.context import Account, size_of
 from shardforge.sql.execute.spill import Piece, SpillFile
 
@@ -121,7 +121,7 @@ class KeptRows:
     def _let_go(self) -> None:
         if self.count > BLOCK_ROWS and self._batches:
             # A copy, because an iterator may still go over the list.
-            bury(self._batches.copy(), weight=self.count // len(self._batches))
+            free_later(self._batches.copy(), weight=self.count // len(self._batches))
         self._batches = []
 
     def add(self, rows: list[Any]) -> None:

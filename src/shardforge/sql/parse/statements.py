@@ -17,7 +17,7 @@ import msgspec
 
 from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import bury_tree, on_thread, yield_point
+from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_point
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import marked
 from shardforge.sql.types.json import windows
@@ -56,7 +56,7 @@ class _LongStatement(Statement):
     __slots__ = ()
 
     def __del__(self) -> None:
-        bury_tree(self.node)
+        free_tree_later(self.node)
 
 
 def _statement(node: Node, text: str, offset: int = 0) -> Statement:

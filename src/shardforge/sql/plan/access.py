@@ -18,7 +18,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
-from shardforge.sql.functions.strings.collators import LOOSE, is_current
+from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, is_current
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     GREATER,
@@ -242,7 +242,7 @@ def _about_keys(
 ) -> Iterator[ColumnCondition]:
     """What the conditions say about a column of texts of which different ones are equal, by their keys."""
     attnums, own = dict(scan.columns), {column for column, _ in scan.columns}
-    locale = part.sort_keys[part.sort_keys.index(LOOSE) :]
+    locale = part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]
 
     def is_indexed(side: Expression) -> bool:
         column = without_relabel(side.arg) if isinstance(side, tree.CollationKey) and side.locale == locale else None

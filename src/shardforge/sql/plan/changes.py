@@ -15,7 +15,7 @@ from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.inheritance import OWNER_COLUMN, FamilyMap
+from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.nodes import Membership, Partitions, Referenced, ReferencedParts, Referencing, TableChange
@@ -180,7 +180,7 @@ class ChangePlanner:
         for member, columns in members(self._catalog, table):
             changes[member.id], attnums[member.id] = self._of_table(member), columns
         owner = tree.ColumnRef(ColumnId(OWNER_COLUMN), oids.OID)
-        return Partitions(FamilyMap(table.id), (owner,), changes, attnums)
+        return Partitions(InheritanceMap(table.id), (owner,), changes, attnums)
 
     def _domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
         checked = [c for c in table.columns if (c.domain or c.type_oid in RECORD_OIDS) and not c.dropped]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.inheritance import FamilyMap
+from shardforge.sql.catalog.inheritance import InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
 
@@ -403,7 +403,7 @@ class Partitions:
     Also where those of a table and its descendants are.
     """
 
-    map: PartitionMap | FamilyMap
+    map: PartitionMap | InheritanceMap
     key: tuple[Expression, ...]
     changes: dict[int, TableChange]
     """Of each partition, by its oid."""

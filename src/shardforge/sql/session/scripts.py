@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import bury, yield_point
+from shardforge.scheduler.yielding import free_later, yield_point
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -25,7 +25,7 @@ class _Script(list[Statement]):
     __slots__ = ()
 
     def __del__(self) -> None:
-        bury(self, TREE_WEIGHT)
+        free_later(self, TREE_WEIGHT)
 
 
 async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:

@@ -21,7 +21,7 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
     """Sessions, transactions and rows of each database. Nothing is written to temporary files."""
     connected = Counter(session.database for session in ctx.activity())
     for database in ctx.snapshot.databases():
-        figures = ctx.database_figures(database.name)
+        figures = ctx.database_metrics(database.name)
         yield {
             "datid": database.id,
             "datname": database.name,
@@ -55,7 +55,7 @@ def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
 def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
     """Scans, changes and rows of each table. Old versions are removed by themselves, without VACUUM."""
     for table in ctx.snapshot.tables():
-        figures = ctx.table_figures(table)
+        figures = ctx.table_metrics(table)
         used = [ctx.index_scans(index) for index in table.indexes]
         yield {
             "relid": table.id,

@@ -171,13 +171,13 @@ class RocksEngine:
         except Exception as error:
             raise self._failure(error, "read data") from error
         large = value is not None and len(value) == STUB_BYTES and is_stub(value)
-        return self.snapshot(breathes=False).get(key) if large else value
+        return self.snapshot(yields=False).get(key) if large else value
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
         """The first pair of the span."""
         found = self.first_stub(start, end)
         large = found is not None and len(found[1]) == STUB_BYTES and is_stub(found[1])
-        return self.snapshot(breathes=False).first(start, end) if large else found
+        return self.snapshot(yields=False).first(start, end) if large else found
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
         """Like `first`, but with the stub of a large value."""
@@ -224,10 +224,10 @@ class RocksEngine:
                 raise EngineClosedError from error
             raise self._failure(error, "read data", database) from error
 
-    def whole(self, cursor: Any, pairs: list[Pair], database: Any, files: PieceReader, *, breathes: bool) -> list[Pair]:
+    def whole(self, cursor: Any, pairs: list[Pair], database: Any, files: PieceReader, *, yields: bool) -> list[Pair]:
         """Pairs of the state that a cursor shows, with large values in place of their stubs."""
         try:
-            return resolved(cursor, pairs, files.read) if breathes else unbroken(resolved, cursor, pairs, files.read)
+            return resolved(cursor, pairs, files.read) if yields else unbroken(resolved, cursor, pairs, files.read)
         except MissingPieceError as missing:
             found = DamageError(f"data is damaged: {missing}")
             if database is self._database:
@@ -247,7 +247,7 @@ class RocksEngine:
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """The pairs of the span in key order, or against it; the state at this call."""
-        scan = self.snapshot(breathes=False).scan if self._may_have_stubs(start, end) else self.scan_stubs
+        scan = self.snapshot(yields=False).scan if self._may_have_stubs(start, end) else self.scan_stubs
         return scan(start, end, reverse=reverse)
 
     def _may_have_stubs(self, start: bytes, end: bytes) -> bool:
@@ -286,7 +286,7 @@ class RocksEngine:
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
         """The pairs of the span in key order, so many at a time; the state at this call."""
         if self._may_have_stubs(start, end):
-            return iter(partial(some, self.snapshot(breathes=False).scan(start, end), size), [])
+            return iter(partial(some, self.snapshot(yields=False).scan(start, end), size), [])
         database = self._database
         try:
             return in_batches(self, start, end, database, database.items(from_key=start, read_opt=until(end)), size)
@@ -459,17 +459,17 @@ class RocksEngine:
         """Have what is in memory written behind the caller's back."""
         waits.begin_flush(self._database)
 
-    def snapshot(self, *, breathes: bool = True) -> RocksSnapshot:
+    def snapshot(self, *, yields: bool = True) -> RocksSnapshot:
         """The present state.
 
-        Without `breathes` it never yields, for callers who need that nothing happens meanwhile.
+        Without `yields` it never yields, for callers who need that nothing happens meanwhile.
         """
         pieces = self._pieces.reader  # before the state: no file of that is removed from now on
-        return RocksSnapshot(self.iterator(), self, self._database, pieces, breathes=breathes)
+        return RocksSnapshot(self.iterator(), self, self._database, pieces, yields=yields)
 
-    def pinned(self, *, breathes: bool = False) -> RocksSnapshot:
+    def pinned(self, *, yields: bool = False) -> RocksSnapshot:
         """See `Engine`."""
-        return self.snapshot(breathes=breathes)
+        return self.snapshot(yields=yields)
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""

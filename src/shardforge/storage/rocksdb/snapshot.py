@@ -100,16 +100,16 @@ class RocksSnapshot:
     several threads at once; several scans may be under way. Short-lived: it pins memtables and files.
     """
 
-    __slots__ = ("_breathes", "_cursor", "_database", "_engine", "_pieces")
+    __slots__ = ("_cursor", "_database", "_engine", "_pieces", "_yields")
 
-    def __init__(self, cursor: Any, engine: RocksEngine, database: Any, pieces: PieceReader, *, breathes: bool) -> None:
-        """With `breathes`, the snapshot yields while a large value is read."""
+    def __init__(self, cursor: Any, engine: RocksEngine, database: Any, pieces: PieceReader, *, yields: bool) -> None:
+        """With `yields`, the snapshot yields while a large value is read."""
         self._cursor = cursor
         self._engine = engine
         self._database = database
         """The one that the cursor reads: the engine may have another by now."""
         self._pieces: PieceReader | None = pieces
-        self._breathes = breathes
+        self._yields = yields
 
     def get(self, key: bytes) -> bytes | None:
         """The value under exactly `key`."""
@@ -130,7 +130,7 @@ class RocksSnapshot:
     def _whole(self, pairs: list[Pair]) -> list[Pair]:
         """The pairs with large values in place of their stubs."""
         assert self._pieces is not None, "it is open"
-        return self._engine.whole(self._cursor, pairs, self._database, self._pieces, breathes=self._breathes)
+        return self._engine.whole(self._cursor, pairs, self._database, self._pieces, yields=self._yields)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """The pairs of the span in key order, or against it."""

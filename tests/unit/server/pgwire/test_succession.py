@@ -22,11 +22,11 @@ LOST = "ERROR 40001 the node that led the cluster was lost"
 
 
 async def lead_anew(node: Node, patience: float = 0.0) -> None:
-    """End the serving term, and begin another one."""
+    """End the leader term, and begin another one."""
     instance = node.instance
     assert instance is not None
     await node.sessions.end_term(ENDED, patience)
-    assert all(session.instance is not instance for session in node.sessions.clients), "none outlives its serving term"
+    assert all(session.instance is not instance for session in node.sessions.clients), "none outlives its leader term"
     node.sessions.serve(instance)
 
 

@@ -1,4 +1,4 @@
-"""Arithmetic in steps gives the digits that `decimal` gives at once, and breathes meanwhile."""
+"""Arithmetic in steps gives the digits that `decimal` gives at once, and yields meanwhile."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.sql.functions.numbers import money, numeric, numeric_math, numeric_steps
 from shardforge.sql.types.numeric import EXACT
-from tests.breaths import Counting
+from tests.yields import Counting
 
 
 def number(seed: int, whole: int, scale: int = 0) -> Decimal:
@@ -25,7 +25,7 @@ def number(seed: int, whole: int, scale: int = 0) -> Decimal:
 def test_a_long_quotient(divisor: Decimal, pacer: Counting) -> None:
     for dividend in (number(2, 6000, 5), EXACT.multiply(divisor, number(3, 4000)).copy_negate(), Decimal(5)):
         assert numeric_steps.divided(dividend, divisor) == EXACT.divmod(dividend, divisor)
-    assert pacer.breaths >= 4
+    assert pacer.yields >= 4
 
 
 def test_a_long_quotient_is_rounded_once() -> None:
@@ -37,7 +37,7 @@ def test_common_divisors_and_multiples_of_long_numbers(pacer: Counting) -> None:
     common = number(4, 700)
     a, b = EXACT.multiply(common, number(5, 3000)), EXACT.multiply(common, number(6, 2000))
     assert numeric.numeric_gcd(a, b.copy_negate()) == math.gcd(int(a), int(b))
-    assert pacer.breaths >= 6
+    assert pacer.yields >= 6
     assert numeric.numeric_lcm(a.copy_negate(), b) == math.lcm(int(a), int(b))
 
 
@@ -56,7 +56,7 @@ def test_roots_exponentials_and_logarithms(name: str, pacer: Counting) -> None:
     context = numeric_steps.precision(300)
     for value in VALUES.values():
         assert getattr(numeric_steps, name)(context, value) == getattr(context, name)(value)
-    assert pacer.breaths >= 50
+    assert pacer.yields >= 50
 
 
 @pytest.mark.parametrize("exponent", [-1001, -1, 3, 1000])
@@ -64,7 +64,7 @@ def test_whole_powers(exponent: int, pacer: Counting) -> None:
     context = numeric_steps.precision(1200)
     for base in (*VALUES.values(), Decimal("-0.7")):
         assert numeric_steps.power(context, base, exponent) == context.power(base, exponent)
-    assert pacer.breaths >= 7
+    assert pacer.yields >= 7
 
 
 def test_large_results_are_given_up_to_their_limits() -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from shardforge.scheduler import slices, yielding
 from shardforge.sql.virtual.base import all_tables
-from tests.breaths import Counting
 from tests.inprocess import run, run_script, running_node, session_of
+from tests.yields import Counting
 
 pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in the compiled build
 
@@ -22,13 +22,13 @@ def no_pacer_is_left():
 
 
 @pytest.mark.parametrize("table", ["pg_proc", "pg_timezone_names", "pg_depend", "information_schema.routines"])
-async def test_each_row_is_followed_by_a_breath(table):
+async def test_each_row_is_followed_by_a_yield(table):
     async with running_node() as node:
         session = session_of(node)
         await run(session, "CREATE TABLE t (id serial PRIMARY KEY)")
         yielding.use(pacer := Counting())
         [(count,)] = await run(session, f"SELECT count(*) FROM {table}")
-    assert pacer.breaths >= count > 0
+    assert pacer.yields >= count > 0
 
 
 async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(monkeypatch):

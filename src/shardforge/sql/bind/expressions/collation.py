@@ -19,7 +19,7 @@ from shardforge.sql.bind.expressions.nondeterministic import change_of, key
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import EXPRESSIONS, field_names, nodes
-from shardforge.sql.catalog.collations import collatable, is_loose, locale_of
+from shardforge.sql.catalog.collations import collatable, is_nondeterministic, locale_of
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -102,9 +102,9 @@ class _Ordering:
     def _change(self, node: Any) -> Any:
         """The rewrite of a node whose result depends on a collation's order or equality."""
         self._check_conflicts(node)
-        loose = change_of(node, self._loose, self._shared.new_column)
-        if loose is not None:
-            return loose
+        changed = change_of(node, self._nondeterministic, self._shared.new_column)
+        if changed is not None:
+            return changed
         match node:
             case tree.Call(proc=proc, args=args) if proc >= FIRST_USER_OID:
                 names = [name for name in _merged(map(self._of, args)).names if locale_of(name) is not None]
@@ -168,10 +168,10 @@ class _Ordering:
         names = self._of_column(column.column).names - {"default"}
         return replace(column, collation=next(iter(names), "") if len(names) < 2 else None) if names else column
 
-    def _loose(self, texts: Iterable[Expression]) -> str | None:
+    def _nondeterministic(self, texts: Iterable[Expression]) -> str | None:
         """The language, if texts may be equal by it whose characters differ. Raises: 42P21, 42P22."""
         known = tuple(texts)
-        return self._locale(known) if any(map(is_loose, _merged(map(self._of, known)).names)) else None
+        return self._locale(known) if any(map(is_nondeterministic, _merged(map(self._of, known)).names)) else None
 
     def _locale(self, texts: Iterable[Expression]) -> str | None:
         """The language that decides the order of texts; None for byte order. Raises: 42P21, 42P22."""

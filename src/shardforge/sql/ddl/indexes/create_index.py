@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
 from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.catalog.operator_classes import OF_EXTENSIONS, class_named, default_class
@@ -88,7 +88,7 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
     if not name:
         name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
-    if node.get("unique") and any(_is_loose_expression(table, part) for part in parts):
+    if node.get("unique") and any(_is_nondeterministic_expression(table, part) for part in parts):
         raise unsupported("a unique index over an expression with a nondeterministic collation")
     predicate = node.get("whereClause")
     oid = TableId(await ddl.new_oid())
@@ -110,8 +110,8 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     return build.with_index(table, index), index
 
 
-def _is_loose_expression(table: Table, part: IndexColumn) -> bool:
-    return part.expression is not None and is_loose(part.collation or collation_below(table, part))
+def _is_nondeterministic_expression(table: Table, part: IndexColumn) -> bool:
+    return part.expression is not None and is_nondeterministic(part.collation or collation_below(table, part))
 
 
 def check_kept(index: Index) -> None:

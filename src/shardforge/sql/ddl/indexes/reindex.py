@@ -26,7 +26,7 @@ from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
-from shardforge.sql.functions.strings.collators import LOOSE, index_keys
+from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, index_keys
 from shardforge.sql.stored.chosen_names import object_names
 
 _WORDS: Final = {
@@ -155,7 +155,9 @@ async def reindex(ddl: Ddl, node: Node) -> str:
 def _renewed(index: Index) -> tuple[IndexColumn, ...]:
     """The columns of an index, with sort keys by the rules that this system has now."""
     return tuple(
-        replace(part, sort_keys=index_keys(part.sort_keys[part.sort_keys.index(LOOSE) :])) if part.sort_keys else part
+        replace(part, sort_keys=index_keys(part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]))
+        if part.sort_keys
+        else part
         for part in index.columns
     )
 

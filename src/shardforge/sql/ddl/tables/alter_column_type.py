@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
-from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, IndexColumn, Table
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -241,7 +241,7 @@ def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
                     after = replace(after, operator_class="")
         if before.expression is None and not index.inverted:
             kept = next(column.collation for column in new.columns if column.id == before.column_id)
-            if bool(before.sort_keys) != is_loose(before.collation or kept):
+            if bool(before.sort_keys) != is_nondeterministic(before.collation or kept):
                 raise unsupported(
                     f'a change to or from a nondeterministic collation while index "{index.name}" has the column',
                     hint="Drop the index, and create it again afterwards.",

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.catalog.collations import collatable, is_loose, locale_of
+from shardforge.sql.catalog.collations import collatable, is_nondeterministic, locale_of
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.ddl.context import Ddl, Node
@@ -187,7 +187,7 @@ def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
 
 def sort_keys_of(collation: str) -> str:
     """What an index column of a collation has as its `sort_keys`."""
-    return index_keys(locale_of(collation) or "") if is_loose(collation) else ""
+    return index_keys(locale_of(collation) or "") if is_nondeterministic(collation) else ""
 
 
 def output_collation(column: OutputColumn) -> str:

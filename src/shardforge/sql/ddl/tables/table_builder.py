@@ -16,7 +16,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.keys import can_be_key, is_shape
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.catalog.collations import is_loose
+from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import (
     ROWID_COLUMN,
     ROWID_NAME,
@@ -279,7 +279,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
             table = replace_column(table, replace(column, not_null=True))
     oid = TableId(await ddl.new_oid())
     placing = wanted.primary and not wanted.deferrable
-    if (wanted.primary or wanted.deferrable) and any(is_loose(c.collation) for c in columns):
+    if (wanted.primary or wanted.deferrable) and any(is_nondeterministic(c.collation) for c in columns):
         word = "PRIMARY KEY" if wanted.primary else "a deferrable UNIQUE constraint"
         raise unsupported(f"{word} over a column with a nondeterministic collation", hint="Use UNIQUE.")
     index = Index(

@@ -80,12 +80,14 @@ def _described(given: dict[str, str]) -> Collation:
     deterministic = given.get("deterministic", "true").lower()
     if deterministic not in ("true", "on", "false", "off"):
         raise QueryError("deterministic requires a Boolean value", "42601")
-    is_loose = deterministic in ("false", "off")
+    is_nondeterministic = deterministic in ("false", "off")
     if provider == "icu":
         if "locale" not in given:
             raise QueryError('parameter "locale" must be specified', "42P17")
-        return Collation(0, "", 0, "i", given["locale"], deterministic=not is_loose, library=given.get("version"))
-    if is_loose:
+        return Collation(
+            0, "", 0, "i", given["locale"], deterministic=not is_nondeterministic, library=given.get("version")
+        )
+    if is_nondeterministic:
         raise QueryError("nondeterministic collations not supported with this provider", "0A000")
     locales = [given.get(name) or given.get("locale") for name in ("lc_collate", "lc_ctype")]
     for name, locale in zip(("lc_collate", "lc_ctype"), locales, strict=True):

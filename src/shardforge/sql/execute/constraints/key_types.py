@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.collations import is_loose, locale_of
+from shardforge.sql.catalog.collations import is_nondeterministic, locale_of
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.functions.strings.collators import collation_key, index_keys
@@ -38,7 +38,9 @@ def check_comparable(source: Table, key: ForeignKey, target: Table) -> None:
 
 
 def _check_pair(name: str, column: Column, target: Column) -> None:
-    if column.collation != target.collation and (is_loose(column.collation) or is_loose(target.collation)):
+    if column.collation != target.collation and (
+        is_nondeterministic(column.collation) or is_nondeterministic(target.collation)
+    ):
         raise unsupported(
             f'foreign key constraint "{name}" between columns of different collations, one of them nondeterministic'
         )
@@ -80,7 +82,7 @@ def _assigned(theirs: int, column: Column) -> Convert | None:
 
 
 def _identity(column: Column) -> Convert | None:
-    if not is_loose(column.collation):
+    if not is_nondeterministic(column.collation):
         return sort_key(column.type_oid)
     key = collation_key(locale_of(column.collation) or "")
     return (lambda value: key(_unpadded(value))) if column.type_oid == oids.BPCHAR else key
@@ -110,7 +112,7 @@ class KeyTypes:
         self.searchable = not any(column.type_oid in _TEXTS and oid == oids.BPCHAR for column, oid in pairs)
         """Whether values can be found as a referring column has them: not those with other blanks."""
         self._collations = {
-            attnum: index_keys(locale_of(other.collation) or "") if is_loose(other.collation) else ""
+            attnum: index_keys(locale_of(other.collation) or "") if is_nondeterministic(other.collation) else ""
             for attnum, other in zip(key.columns, others, strict=True)
         }
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]

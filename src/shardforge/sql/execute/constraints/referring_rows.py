@@ -93,14 +93,14 @@ class ReferringRows:
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]
         kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
-        is_loose = any(kept)
+        is_nondeterministic = any(kept)
         found: list[bytes] = Pile()
         for item in each(keys):
             sought = self._types.sought(item)
             if sought is None:
                 continue
             values = [sought[place] for place in leading]
-            if is_loose:
+            if is_nondeterministic:
                 values = with_text_keys(values, kept, types)
             shard = [sought[order[attnum]] for attnum in space.shard_key] or None
             spans = space.spans(values, shard=shard)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.instead import through_triggers
-from shardforge.sql.execute.dml.table_change import TableChanging
+from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.update import Delete, Update
 from shardforge.sql.execute.operators import Change
 from shardforge.sql.plan import nodes
@@ -20,7 +20,7 @@ def compile_change(node: nodes.Modification, compiler: Compiler) -> Change:
     return through_triggers(node, compiler) if node.change.table.is_view else table_change(node, compiler)
 
 
-def table_change(node: nodes.Modification, compiler: Compiler) -> TableChanging:
+def table_change(node: nodes.Modification, compiler: Compiler) -> TableOperator:
     """The operator of a change of a table."""
     if isinstance(node, nodes.Insert):
         return Insert(node, compiler)

@@ -16,7 +16,7 @@ from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import picker
-from shardforge.sql.execute.dml.table_change import TableChanging, new_row_tests
+from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -119,7 +119,7 @@ class RowMaker:
         return number
 
 
-class Insert(TableChanging):
+class Insert(TableOperator):
     """INSERT; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Insert, compiler: Compiler) -> None:

@@ -19,7 +19,7 @@ from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
-from shardforge.sql.execute.dml.table_change import TableChanging
+from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE
 from shardforge.sql.execute.dml.update import Update
 from shardforge.sql.execute.locking import Restart
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-class Merge(TableChanging):
+class Merge(TableOperator):
     """MERGE; `run.memo[self]` is the number of rows."""
 
-    def __init__(self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableChanging]) -> None:
+    def __init__(self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableOperator]) -> None:
         by_operation = {modifier.operation: modifier for change in changes for modifier in change.modifiers}
         super().__init__(node.columns, [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation])
         updaters = [change.updater for change in changes if isinstance(change, Update)]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-class TableChanging(Change):
+class TableOperator(Change):
     """A change of a table by one or more operations, in the order in which their BEFORE STATEMENT triggers fire."""
 
     def __init__(self, columns: tuple[ColumnId, ...], modifiers: Sequence[Modifier]) -> None:

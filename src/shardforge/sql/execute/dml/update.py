@@ -21,7 +21,7 @@ from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
-from shardforge.sql.execute.dml.table_change import TableChanging, new_row_tests
+from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
@@ -194,7 +194,7 @@ class LockedSource:
         return found
 
 
-class Update(TableChanging):
+class Update(TableOperator):
     """UPDATE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Update, compiler: Compiler) -> None:
@@ -283,7 +283,7 @@ class Update(TableChanging):
         return Changed(key, old, tuple(values))
 
 
-class Delete(TableChanging):
+class Delete(TableOperator):
     """DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
     def __init__(self, node: nodes.Delete, compiler: Compiler) -> None:

@@ -18,7 +18,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread
 
 _VERSIONS: Final = range(90, 49, -1)
-LOOSE: Final = "="
+NONDETERMINISTIC: Final = "="
 """The prefix of a nondeterministic locale, under which texts that the language does not tell apart are equal."""
 _ROOM_PER_UNIT: Final = 4
 """Bytes of a key for each unit of UTF-16, which suffices for most texts."""
@@ -69,8 +69,8 @@ def rules_version(locale: str) -> str:
 def collation_key(locale: str) -> Callable[[str], bytes]:
     """A function from texts to sort keys in the language's order. Equal keys mean equal texts. Raises: 0A000."""
     library, suffix = _library()
-    is_loose = locale.startswith(LOOSE)
-    collator = _collator(locale.removeprefix(LOOSE))
+    is_nondeterministic = locale.startswith(NONDETERMINISTIC)
+    collator = _collator(locale.removeprefix(NONDETERMINISTIC))
     key_of = getattr(library, f"ucol_getSortKey{suffix}")
     key_of.argtypes = (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int32, ctypes.c_char_p, ctypes.c_int32)
     key_of.restype = ctypes.c_int32
@@ -87,7 +87,7 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
         if needed > len(room):
             room, needed = into_map(units, needed)
         pieces = [bytes(piece) for piece in sliced.slices(memoryview(room)[:needed], sliced.PIECE)]
-        return sliced.joined(pieces if is_loose else [*pieces, sliced.encoded(text)])
+        return sliced.joined(pieces if is_nondeterministic else [*pieces, sliced.encoded(text)])
 
     def key(text: str) -> bytes:
         if len(text) > sliced.SMALL:
@@ -99,7 +99,7 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
         if needed > size:
             made = ctypes.create_string_buffer(needed)
             key_of(collator, units, len(units) // 2, made, needed)
-        if is_loose:
+        if is_nondeterministic:
             return made.raw[:needed]
         return made.raw[:needed] + text.encode()  # the library's part ends with its only zero byte
 
@@ -108,19 +108,19 @@ def collation_key(locale: str) -> Callable[[str], bytes]:
 
 def index_keys(locale: str) -> str:
     """The key format of an index under a nondeterministic collation: the version of the rules, and the locale."""
-    return f"{rules_version(locale.removeprefix(LOOSE))}{locale}"
+    return f"{rules_version(locale.removeprefix(NONDETERMINISTIC))}{locale}"
 
 
 def is_current(kept: str) -> bool:
     """Whether this system orders texts as an index does (`index_keys`)."""
-    version, locale = kept.split(LOOSE, 1)
+    version, locale = kept.split(NONDETERMINISTIC, 1)
     return rules_version(locale) == version
 
 
 @cache
 def index_key(kept: str) -> Callable[[str], bytes]:
     """A function from texts to the keys of an index. Raises: 0A000 where this system has other rules."""
-    version, locale = kept.split(LOOSE, 1)
+    version, locale = kept.split(NONDETERMINISTIC, 1)
     if not is_current(kept):
         raise QueryError(
             f'an index has the order of "{locale}" by version {version} of ICU\'s rules, and this system has version'
@@ -128,4 +128,4 @@ def index_key(kept: str) -> Callable[[str], bytes]:
             "0A000",
             hint="REINDEX the table once all nodes have the same version.",
         )
-    return collation_key(LOOSE + locale)
+    return collation_key(NONDETERMINISTIC + locale)

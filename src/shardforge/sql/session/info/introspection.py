@@ -12,7 +12,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.large_objects import LargeObject, tables_of
 from shardforge.sql.catalog.progress import Progress
-from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseFigures, RowLock, TableFigures
+from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseMetrics, RowLock, TableMetrics
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, FewRelations
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -130,13 +130,13 @@ class Introspection:
         """When the node started, in microseconds since 2000."""
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
-    def database_figures(self, name: str) -> DatabaseFigures:
+    def database_metrics(self, name: str) -> DatabaseMetrics:
         """The usage counters of a database."""
         instance = self.session.instance
         usage, telemetry = instance.usage, instance.telemetry
         tables = [table.id for table in instance.catalog.current(name).tables()]
         used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
-        return DatabaseFigures(
+        return DatabaseMetrics(
             telemetry.committed_in.get(name, 0),
             telemetry.rolled_back_in.get(name, 0),
             sum(usage.of(oid).rows_read for oid in tables + used),
@@ -145,11 +145,11 @@ class Introspection:
             sum(usage.of(oid).deleted for oid in tables),
         )
 
-    def table_figures(self, table: Table) -> TableFigures:
+    def table_metrics(self, table: Table) -> TableMetrics:
         """The usage counters of a table, and how many rows it has."""
         counts = self.session.instance.usage.of(table.id)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
-        return TableFigures(
+        return TableMetrics(
             counts.scans,
             counts.rows_read,
             counts.inserted,

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import Burial, bury
+from shardforge.scheduler.yielding import LaterFree, free_later
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
@@ -46,7 +46,7 @@ class Prepared:
     """See `BindEnvironment`."""
     steps: tuple[Step, ...] | None = None
     """Where rules hold for it: the statements that are carried out, perhaps none."""
-    burial: Burial | None = None
+    later_free: LaterFree | None = None
     """Frees the executable later, where the text is long."""
 
     @property
@@ -90,5 +90,5 @@ class Step:
 
 def release_all(statements: dict[str, Prepared]) -> None:
     """Forget named statements. Many are freed little by little."""
-    bury(list(statements.values()), PLAN_WEIGHT)
+    free_later(list(statements.values()), PLAN_WEIGHT)
     statements.clear()

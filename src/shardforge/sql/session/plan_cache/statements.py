@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import Burial, bury_tree
+from shardforge.scheduler.yielding import LaterFree, free_tree_later
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.dml.view_columns import Ruled
 from shardforge.sql.bind.environment import Variables
@@ -146,10 +146,10 @@ def planned(
     catalog = environment.catalog
     plan_ = plan(bound, catalog, replica=environment.settings.replica)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
-    executable, burial = compile_plan(plan_), None
+    executable, later_free = compile_plan(plan_), None
     if len(statement.text) > LONG_TEXT:
-        bury_tree([bound, plan_])
-        burial = Burial(executable)
+        free_tree_later([bound, plan_])
+        later_free = LaterFree(executable)
     return Prepared(
         statement,
         kind_of(statement.node),
@@ -163,7 +163,7 @@ def planned(
         variables=environment.variables,
         needs=environment.needs.listed(),
         parameter_domains=environment.parameter_domains,
-        burial=burial,
+        later_free=later_free,
     )
 
 

@@ -1,7 +1,7 @@
 """The arrays and objects of long documents, which do not keep the event loop (`turns`). PURE.
 
 A container with many items, or with a long text, is a `LongList` or a `LongObject`. Code reads them as lists and
-dictionaries. They breathe when it goes over them, and are freed little by little with all that is in them. So a part
+dictionaries. They yield when it goes over them, and are freed little by little with all that is in them. So a part
 of a document, a changed copy and what a cancelled statement has half built need no care of their own.
 
     list_of(items)          list(items), or a LongList of many
@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import ROWS, bury_tree, yield_point
+from shardforge.scheduler.yielding import ROWS, free_tree_later, yield_point
 
 T = TypeVar("T")
 
@@ -44,7 +44,7 @@ class LongList(list[T]):
 
     def __del__(self) -> None:
         if self:
-            bury_tree(self)
+            free_tree_later(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return LongList, (), None, iter(self)

@@ -1,4 +1,4 @@
-"""Serving terms follow leadership, and each one that began is ended, whatever is cancelled when."""
+"""Leader terms follow leadership, and each one that began is ended, whatever is cancelled when."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Leadership:
 
 
 class Work:
-    """A serving term that ends when the test lets it."""
+    """A leader term that ends when the test lets it."""
 
     standby = False
 
@@ -76,7 +76,7 @@ class Work:
 
 
 class ServingTerms:
-    """A `LeadershipWatcher` over a leadership, and the serving terms that it made."""
+    """A `LeadershipWatcher` over a leadership, and the leader terms that it made."""
 
     def __init__(self) -> None:
         self.made: list[Work] = []

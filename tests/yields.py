@@ -1,4 +1,4 @@
-"""Breaths, counted: whether long work lets others have their turns does not depend on the time that it takes."""
+"""Yields, counted: whether long work lets others have their turns does not depend on the time that it takes."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ class Unsliced(Scheduler):
 class Counting(Unsliced):
     """Counts what would give others a turn."""
 
-    breaths = 0
+    yields = 0
     threads = 0
 
     def yield_point(self) -> None:
-        self.breaths += 1
+        self.yields += 1
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         self.threads += 1
@@ -38,7 +38,7 @@ class Counting(Unsliced):
 
 
 class _Lines(Unsliced):
-    """Counts how often each line of Python runs between two breaths, or two turns of the event loop."""
+    """Counts how often each line of Python runs between two yields, or two turns of the event loop."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -71,7 +71,7 @@ class _Lines(Unsliced):
             self._turn[frame.f_code.co_filename, frame.f_lineno] += 1
 
 
-async def loops_without_breath(work: Awaitable[Any], rows: int) -> list[str]:
+async def loops_without_yield(work: Awaitable[Any], rows: int) -> list[str]:
     """The lines that the work runs once, twice or more often for each of its rows, all in one turn."""
     lines, before = _Lines(), sys.gettrace()
     yielding.use(lines)

@@ -48,7 +48,7 @@ def _sight(number: int, mib: int, epoch: int = 1) -> ShardSight:
 
 
 class Watch:
-    """One serving term's watch, over shards of so many MiB."""
+    """One leader term's watch, over shards of so many MiB."""
 
     def __init__(self, after: int = 60, least: int = 1) -> None:
         config = Config().sharding
