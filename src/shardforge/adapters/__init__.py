@@ -1,1 +1,9 @@
-"""The real world behind the ports: clock and threads."""
+"""This package connects a node to the operating system and the interpreter.
+
+`clock` and `blocking` implement the ports of `shardforge.ports` with real clocks and threads; the simulator has its
+own implementations. `logs`, `metrics` and `tracing` export telemetry. `alarm`, `collector`, `files` and `recursion` set
+up the process: preemption, garbage collection, and the limits of open files and of the stack.
+
+Invariant: only `node` and `cli` import this package. The layers below them reach the world through the ports, which
+lets the simulator run them unchanged.
+"""

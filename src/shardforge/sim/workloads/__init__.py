@@ -1,1 +1,9 @@
-"""The workloads of the simulator, each with the check of its results."""
+"""This package holds the simulator's workloads: the operations of clients, and the checks of their results.
+
+A workload implements `basic.Workload` and is listed in `basic.WORKLOADS` under the name that `--workload` takes. The
+simulator calls `prepare` to create the tables, `step` for each operation of a client, and `judge` after all faults.
+
+Invariants:
+- `prepare` may be repeated after a failure.
+- A check must hold under every fault, so it allows both outcomes of a commit whose answer the client never got.
+"""

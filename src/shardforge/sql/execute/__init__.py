@@ -1,4 +1,14 @@
-"""Execution of plans. `compile_plan(plan)` gives an `Executable`; an `ExecContext` is what a session runs it with."""
+"""This package runs query plans.
+
+`compile_plan(plan)` turns a plan into an `Executable`, which a session runs with its `ExecContext` and the statement's
+parameters. Each execution has its own `Run`. Most plans become a tree of operators, which are asynchronous generators
+of row batches. `dml` changes rows, `constraints` checks them, and `fastpath` runs short statements without operators.
+
+Invariants:
+- An `Executable` holds no state of an execution, so several sessions may run it at once.
+- An operator never yields an empty batch.
+- Any expression may yield to other sessions, so code here relies on locks and snapshots, never on running alone.
+"""
 
 from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.executable import Executable, Rows, compile_plan

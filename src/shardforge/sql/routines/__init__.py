@@ -1,12 +1,11 @@
-"""What lives inside the database: functions, procedures, DO blocks and the functions of triggers.
+"""This package runs functions, procedures, DO blocks and trigger functions in PL/pgSQL, SQL and Python.
 
-scanner, parser, syntax   PL/pgSQL as a tree
-variables                 names in a body, and their values while it runs
-fragments                 the SQL inside a body: expressions and statements over its variables
-statements                what each statement of PL/pgSQL does
-conditions, raising       names of errors;  RAISE
-calls                     the session's door: calls of functions, CALL and DO
-waiting                   how the middle of an expression runs a body that may have to wait
+A session's entry point is `calls.Routines`; a running body reaches its session through `host.Host`. `scanner`, `reader`
+and `parser` turn PL/pgSQL into the tree of `syntax`, `statements` runs that tree, and `fragments` binds the SQL inside
+it. `sql_bodies` runs functions in SQL, and `python` runs those in Python, in a separate process for each session.
 
-A body is compiled when it is first called and kept for as long as the catalog stays as it is.
+Invariants:
+- A body is compiled at its first call, and the SQL inside PL/pgSQL is bound when it is first reached.
+- The sessions of a node share compiled bodies, and use one only with the catalog that it was compiled for.
+- The variables of a call live in its `frame.Frame`, never in the compiled body.
 """
