@@ -21,7 +21,7 @@ _VARIANCES: Final[dict[str, tuple[Kind, int]]] = {
     "stddev_samp": ("deviation", 1),
     "stddev_pop": ("deviation", 0),
 }
-"""What the quotient becomes, and by how much its divisor is less than the number of rows."""
+"""The kind of result of each function, and by how much its divisor is less than the number of rows."""
 _IN_ARRAYS: Final = (
     *INTEGERS,
     oids.BOOL,
@@ -124,7 +124,7 @@ def _variance(name: str, value: Value, scale: int, over: Callable[..., str]) -> 
 
 
 def _ordered(scalars: Scalars, call: tree.AggregateCall, condition: str) -> Value:
-    """Those that have an ORDER BY."""
+    """The translation of an aggregate that has an ORDER BY."""
     value, type_oid = scalars.compared(call.args[0]), call.args[0].type
     if value.compared or value.scale_sql:
         raise UnfitError(f"aggregate {call.name} of numbers that differ in scale")

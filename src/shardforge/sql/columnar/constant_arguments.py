@@ -45,7 +45,7 @@ _IN_UTC: Final = {
     "timestamp_timestamptz": "moment",
     "date_timestamptz": "moment",
 }
-"""What does the same as another function where the session's time zone is UTC, in which the copy has its moments."""
+"""Equivalent functions for a session in UTC, the time zone in which the copy stores its timestamps."""
 
 
 def translated(proc: int, known: Known, argument: Translated, *, in_utc: bool, name: str = "") -> Value | None:

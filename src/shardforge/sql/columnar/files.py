@@ -68,7 +68,7 @@ class ParquetWriter:
             self._writer.write_table(pa.Table.from_batches(batches, self._schema))
 
     def end(self) -> bytes:
-        """What is left, and the index."""
+        """The remaining bytes of the file, and its index."""
         self._write_group()
         self._writer.close()
         return self._sink.take()
@@ -94,7 +94,7 @@ class _Sink(io.RawIOBase):
         return len(data)
 
     def take(self) -> bytes:
-        """What was written since the last time."""
+        """The bytes written since the last call."""
         pieces, self._pieces = self._pieces, []
         return b"".join(pieces)
 

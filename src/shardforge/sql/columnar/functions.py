@@ -113,7 +113,7 @@ CREATE MACRO part_of_text(t, start, size) AS
   WHEN start::BIGINT + size <= at_least_one(start) THEN left(t, 0)
   ELSE substring(t, at_least_one(start), start::BIGINT + size - at_least_one(start)) END;
 """
-"""What the templates use."""
+"""The DuckDB macros that the templates use."""
 
 
 def _comparable(left: int, right: int) -> bool:

@@ -29,7 +29,7 @@ _TYPES: Final = {
 
 
 def name_in_copy(table: Table) -> str:
-    """What a table is called. One that was rewritten or truncated has another name."""
+    """The name of a table in the copy. One that was rewritten or truncated has another name."""
     return f"t{number_of(table)}"
 
 

@@ -1,4 +1,4 @@
-"""What a transaction sees otherwise than the columnar copy: its own writes, and its older snapshot.
+"""The differences between a transaction's view and the columnar copy: its own writes, and its older snapshot.
 
 An overlay is a view of DuckDB that has a table's name, on the connection of one query. It leaves out the rows that are
 another one's, and adds those that the transaction sees.
@@ -92,7 +92,7 @@ class Overlay(NamedTuple):
 async def overlay_of(
     copy: TableCopy, position: Timestamp, coordinator: Coordinator, transaction: Transaction
 ) -> Overlay | None:
-    """What the transaction sees otherwise than a table's copy, which is at `position`; None: nothing.
+    """The differences between the transaction's view and a table's copy, which is at `position`; None: none.
 
     Raises NotCopiedError.
     """

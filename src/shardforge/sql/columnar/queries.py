@@ -27,7 +27,7 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarQueries:
-    """What one node answers from its columnar copy."""
+    """The queries that one node answers from its columnar copy."""
 
     def __init__(self, copy: ColumnarCopy, telemetry: Telemetry) -> None:
         self.rows_min = copy.rows_min
@@ -40,7 +40,7 @@ class ColumnarQueries:
         await self._copy.close()
 
     def explain(self, query: tree.Query, run: Run) -> list[str]:
-        """What EXPLAIN says about the way of a query that may read many rows."""
+        """The lines of EXPLAIN about the execution of a query that may read many rows."""
         tables = [node.table for node in walk.nodes(query) if isinstance(node, tree.Scan)]
         if not any(self._copy.rows_of(table) > self.rows_min for table in tables):
             return []

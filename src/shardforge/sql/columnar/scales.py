@@ -27,7 +27,7 @@ def scales_of(query: tree.Query | None, columns: Sequence[tree.OutputColumn]) ->
 
 
 class _Scales:
-    """What the columns of one query are made from."""
+    """The sources of the columns of one query."""
 
     def __init__(self, query: tree.Query) -> None:
         self._sources: dict[ColumnId, list[Any]] = {}

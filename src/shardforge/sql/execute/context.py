@@ -1,4 +1,4 @@
-"""What a statement runs with: the session's side (`ExecContext`) and one execution (`Run`).
+"""The context of a statement: the session's side (`ExecContext`) and one execution (`Run`).
 
 Expressions are called with either as `ctx`: both have `params`, `eval` and `outer`. Operators and plans hold no
 state of an execution, so one plan may run many times at once: all of it is here.
@@ -51,7 +51,7 @@ class RowNumbers(Protocol):
 
 
 class LargeQueries(Protocol):
-    """Who answers queries that read many rows (`sql.columns`)."""
+    """The engine for queries that read many rows (`sql.columnar`)."""
 
     @property
     def rows_min(self) -> int: ...
@@ -116,7 +116,7 @@ class ExecContext:
         """The plans of the statements that have begun and not ended."""
 
     def virtual_context(self) -> VirtualContext:
-        """What catalog tables make their rows from."""
+        """The context from which catalog tables make their rows."""
         context: VirtualContext = self.session.virtual_context()
         return context
 
@@ -284,7 +284,7 @@ class Run:
 
 
 class Account:
-    """What one operator keeps in one execution, in memory and on disk: given back at the end whatever ends it."""
+    """The memory and disk space that one operator holds in one execution: released however the execution ends."""
 
     __slots__ = ("_file", "_run", "_size")
 
@@ -333,7 +333,7 @@ class Account:
         return self._run.memory > limit * 3 // 4 and self._size > limit // 32
 
     def release(self) -> None:
-        """What was in memory is on disk now, or not needed any more."""
+        """Release the account's memory: its rows are on disk now, or no longer needed."""
         self._run.memory -= self._size
         self._size = 0
 
@@ -344,7 +344,7 @@ class Account:
         return self._file
 
     def take_over(self, before: int) -> None:
-        """What has been held through the run since its memory was `before` is this account's."""
+        """Charge this account with the memory that the run has taken since it held `before`."""
         self._size += self._run.memory - before
 
 

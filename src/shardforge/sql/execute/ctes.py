@@ -162,7 +162,7 @@ async def _recursive(cte: CteOperator, step: Operator, run: Run) -> Batches:
     plan = cte.plan
     last: KeptRows | None = None
     held: list[Account] = []
-    """Of the working table that is read, and of the one that is made."""
+    """The accounts of the working table that is read, and of the one that is made."""
     try:
         while True:
             held.append(Account(run))

@@ -40,7 +40,7 @@ class _FirstRows:
         self._level = level
 
     def of(self, rows: list[Any]) -> list[Any]:
-        """Those that are known to be first."""
+        """The rows that are known to be first."""
         seen, keys = self._seen, self._keys(rows)
         fresh: list[Any] = []
         if self._later is not None:

@@ -47,7 +47,7 @@ __all__ = ["Executable", "Rows", "compile_plan"]
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """What running a statement gave: the number of rows returned or changed, and rows (RETURNING's for a change)."""
+    """The result of a statement: the number of rows returned or changed, and rows (RETURNING's for a change)."""
 
     count: int
     rows: list[Row]
@@ -79,7 +79,7 @@ class Executable:
                 self.first_lock = self._root.first_lock
         simple = self.point is None and not self._precautions.collects and not self.has_effects
         self._query = plan.query if simple else None
-        """What columns may answer."""
+        """The query, if the columnar copy may answer it."""
         self._was_large = False
         self.here: bool | None = None
         """Whether a node may run it for a session that another one holds; None: nobody has asked."""
@@ -390,7 +390,7 @@ class Executable:
         return self.plan.explain(counters.annotation) + columns
 
     def explain_columns(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
-        """What EXPLAIN says of the columnar copy, where a query may read many rows."""
+        """The lines of EXPLAIN about the columnar copy, where a query may read many rows."""
         if self._query is None or context.large is None:
             return []
         return context.large.explain(self._query, Run(context, params))

@@ -20,7 +20,7 @@ from shardforge.sql.execute.expressions import Layout, compile_expression, compi
 from shardforge.sql.functions.aggregates.window_range import RangeBounds
 
 Numbers: TypeAlias = "array[int]"
-"""Of rows: eight bytes each."""
+"""An array of row numbers: eight bytes each."""
 
 
 class Bounds(NamedTuple):

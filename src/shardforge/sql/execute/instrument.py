@@ -28,7 +28,7 @@ class Counters:
         return self._clock()
 
     def annotation(self, node: Node) -> str:
-        """What EXPLAIN ANALYZE says of a node."""
+        """The text that EXPLAIN ANALYZE adds to a node."""
         counted = self._of.get(id(node))
         if counted is None:
             return ""

@@ -50,7 +50,7 @@ def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairi
 
 
 def kept_of(kind: str, left: Row, found: list[Row], nulls: Row) -> list[Row]:
-    """What an inner, left, semi or anti join gives for a left row, `found` being its joined rows."""
+    """The output of an inner, left, semi or anti join for a left row, `found` being its joined rows."""
     if kind == "inner":
         return found
     if kind == "left":
@@ -66,7 +66,7 @@ class _Met:
 
 
 class _Join(Operator):
-    """What joins share that keep their right side: in memory as a table by key, or else both sides on disk."""
+    """The base of joins that keep their right side: in memory as a table by key, or else both sides on disk."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class _Join(Operator):
 
     @abstractmethod
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
-        """What each row of the left side is joined by; None: by nothing."""
+        """The join key of each row of the left side; None: the row has none."""
 
     @abstractmethod
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
@@ -142,7 +142,7 @@ class _Join(Operator):
             yield _taken(out)
 
     def _alone(self, rights: Iterable[Sequence[Row]], met: _Met) -> Iterator[list[Row]]:
-        """What a full join gives for rows of the right side that have met nobody."""
+        """The output of a full join for the unmatched rows of the right side."""
         nulls, left = self._left_nulls, chain.from_iterable(rights)
         while some := list(islice(left, BATCH_ROWS)):
             yield_point()

@@ -128,7 +128,7 @@ class LargeObjectStore:
         transaction.put(self._pages.row_key(row), self._pages.encode(row), blind=True)
 
     async def _newest(self, transaction: Transaction, oid: int, number: int) -> bytes:
-        """What a page of a locked object holds now."""
+        """The current content of a page of a locked object."""
         key = self._pages.row_key((oid, number, b""))
         [lock] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         return b"" if lock.value is None else bytes(self._pages.decode(lock.value)[2])

@@ -30,7 +30,7 @@ class MergeSort:
         self, sort: Callable[[list[Any]], None], key: Callable[[Any], Any], file: Callable[[], SpillFile]
     ) -> None:
         self.rows: list[Any] = Pile()
-        """Those in memory."""
+        """The rows in memory."""
         self._sort = sort
         self._key = key
         self._file = file

@@ -26,7 +26,7 @@ from shardforge.sql.plan.nodes import Access, Bound, NearestScan
 from shardforge.sql.types import oids
 
 _ROWS_ASSUMED: Final = 100_000
-"""Of a table that was never counted."""
+"""The assumed row count of a table that was never counted."""
 _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 

@@ -17,7 +17,7 @@ from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = 10_000
-"""Of rows and index entries. A transaction with more gets the order of the key: each scan would look at them all."""
+"""The limit on written rows and index entries. Beyond it scans keep key order: each would have to look at them all."""
 
 
 def has_own(writes: WriteBuffer, spans: Sequence[Span]) -> bool:

@@ -1,4 +1,4 @@
-"""What a plan needs so that it does not see its own writes, and does not write twice when it begins again. PURE."""
+"""The precautions that keep a plan from seeing its own writes, and from writing twice when it restarts. PURE."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.sql.plan import nodes
 
 
 class Precautions(NamedTuple):
-    """Those of one plan."""
+    """The precautions of one plan."""
 
     changes_in_with: bool
     """Whether WITH has changes, so that two parts of the statement may meet the same row."""
@@ -32,7 +32,7 @@ class Precautions(NamedTuple):
 
 
 def precautions_for(root: nodes.Node) -> Precautions:
-    """What the plan needs."""
+    """The precautions that the plan needs."""
     found = nodes.all_below(root)
     in_with = any(cte.modifies for node in found if isinstance(node, nodes.With) for cte in node.ctes)
     lockers = [node for node in found if isinstance(node, nodes.LockRows)]

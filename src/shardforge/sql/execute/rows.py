@@ -50,7 +50,7 @@ def _is_constant(part: Expression) -> bool:
 
 
 def constant_test(condition: Expression | None) -> Function | None:
-    """What of a condition is the same for all rows: one look may spare a whole scan. None: nothing is."""
+    """The part of a condition that is the same for all rows: one test may spare a whole scan. None: there is none."""
     constant = walk.conjunction([part for part in walk.conjuncts(condition) if _is_constant(part)])
     return None if constant is None else compile_expression(constant, {})
 

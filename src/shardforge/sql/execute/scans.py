@@ -203,7 +203,7 @@ class TableScanOperator(Operator):
         return RemoteFilter(lambda: maker.make(run), rows_wanted)
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
-        """Those of the rows that pass its condition."""
+        """The rows that pass the scan's condition."""
         return rows if self.filter is None else self.filter(rows, run)
 
     async def batches(self, run: Run, goal: int | None = None) -> Batches:

@@ -30,7 +30,7 @@ class Piece(NamedTuple):
 
 
 class SpillSpace:
-    """What a node's statements have on disk together. `directory` None: the system's for temporary files.
+    """The disk space that a node's statements share. `directory` None: the system's temporary directory.
 
     `lacks_space`: whether the disk is nearly full. Then nothing more is put there.
     """
@@ -140,7 +140,7 @@ class SpillFile:
             raise failure(error, "write a temporary file") from error
 
     def read(self, pieces: Sequence[Piece]) -> list[bytes]:
-        """What was written there. Raises StorageError."""
+        """The bytes of these pieces. Raises StorageError."""
         handle = self._open()
         if any(piece.offset + piece.size > handle.size for piece in pieces):
             self.flush()

@@ -1,4 +1,4 @@
-"""What has been done with tables and indexes since the node began to serve, for pg_stat_user_tables and its kin.
+"""Usage counters of tables and indexes since the node began to serve, for pg_stat_user_tables and similar views.
 
 As in PostgreSQL, changes of transactions that were rolled back count too.
 """
@@ -9,7 +9,7 @@ INTERRUPTIBLE = False  # all sessions share its state
 
 
 class Counts:
-    """Of one table or index. A table's scans are those of all of it, an index's those that it narrows."""
+    """The counters of one table or index. A table counts its full scans, an index the scans that it narrows."""
 
     __slots__ = ("deleted", "inserted", "rows_read", "scans", "updated")
 
@@ -30,7 +30,7 @@ class Usage:
         self.counts: dict[int, Counts] = {}
 
     def of(self, oid: int) -> Counts:
-        """Those of a table or index, to be read or added to."""
+        """The counters of a table or index, to be read or added to."""
         found = self.counts.get(oid)
         if found is None:
             found = self.counts[oid] = Counts()

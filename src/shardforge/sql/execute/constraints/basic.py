@@ -73,7 +73,7 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
 
 
 class RowRules:
-    """What every new row of a table must fulfil, and its generated columns."""
+    """The constraints that every new row of a table must fulfil, and its generated columns."""
 
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._change = change

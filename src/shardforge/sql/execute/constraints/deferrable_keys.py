@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Timing(NamedTuple):
-    """What decides when a constraint is checked."""
+    """The properties that decide when a constraint is checked."""
 
     oid: int
     deferrable: bool
@@ -55,10 +55,10 @@ class DeferrableKeys:
 
 
 class Rule(Protocol):
-    """What a constraint looks at, and how."""
+    """The rows that a constraint checks, and the check itself."""
 
     def due(self, change: Changed, run: Run) -> dict[bytes, Row]:
-        """What is to be looked at because of a change, each under a key of its own."""
+        """The rows to check because of a change, each under a key of its own."""
         ...
 
     async def check(self, due: Mapping[bytes, Row], run: Run) -> None:

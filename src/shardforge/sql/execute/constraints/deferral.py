@@ -41,7 +41,7 @@ class Pending(NamedTuple):
 
 
 class DeferralMark(NamedTuple):
-    """What a savepoint brings back."""
+    """The deferral state that a rollback to a savepoint restores."""
 
     checks: list[Pending]
     length: int
@@ -57,9 +57,9 @@ class Deferral:
     def __init__(self) -> None:
         self._checks: list[Pending] = []
         self._everything: bool | None = None
-        """What SET CONSTRAINTS ALL said last."""
+        """The timing that SET CONSTRAINTS ALL set last."""
         self._single: dict[int, bool] = {}
-        """What was said about single constraints since."""
+        """The timings set for single constraints since."""
 
     def __bool__(self) -> bool:
         return bool(self._checks)
@@ -102,7 +102,7 @@ class Deferral:
         return taken
 
     def mark(self) -> DeferralMark:
-        """What a savepoint remembers."""
+        """The current state, for a savepoint."""
         return DeferralMark(self._checks, len(self._checks), self._everything, self._single)
 
     def rollback_to(self, mark: DeferralMark) -> None:

@@ -79,7 +79,7 @@ class Comparison:
         """Whether the rows of a group, in the order of the index, never overlap."""
         self.key = sort_key(types[-1]) or _itself
         self._extent = EXTENTS[types[-1]] if is_shape(types[-1]) and self.leading == len(types) - 1 else None
-        """Of what is compared by && or ~=, where that is a shape and the only such column."""
+        """The extent function of the column compared by && or ~=, where that is a shape and the only such column."""
         self._is_same = operators[-1].oprname == "~="
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:

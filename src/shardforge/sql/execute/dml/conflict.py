@@ -154,7 +154,7 @@ class Conflict:
         self._values = None if node.assigned is None else RowValues(node.assigned, layout, compiler)
         self._met = tests_of(node.met, layout, compiler, target.rules.shown)
         self.updater: Updater | None = None
-        """What carries out DO UPDATE; None for DO NOTHING."""
+        """The updater that carries out DO UPDATE; None for DO NOTHING."""
         if clause.assignments is not None:
             policies = tests_of(node.updated, target.writer.layout, compiler, target.rules.shown)
             self.updater = Updater(target, frozenset(dict(clause.assignments)), Tests(policies, options))

@@ -24,7 +24,7 @@ from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Columns
 
 
 class Tests(NamedTuple):
-    """What a statement asks of new rows, beside the table's constraints."""
+    """The tests that a statement applies to new rows, beside the table's constraints."""
 
     policies: RowTests | None = None
     options: RowTests | None = None

@@ -31,7 +31,7 @@ from shardforge.sql.types.registry import output_function
 
 
 def target_of(change: TableChange) -> Target:
-    """What changes the rows of a table."""
+    """The target that changes the rows of a table."""
     return Target(change) if change.partitions is None else PartitionedTarget(change)
 
 
@@ -48,7 +48,7 @@ class Partition:
     def __init__(self, above: Target, change: TableChange, attnums: Mapping[int, int], between: frozenset[int]) -> None:
         self.target = Target(change)
         self.attnums = attnums
-        """Of the partition's columns, by those of the table."""
+        """The numbers of the partition's columns, by those of the table."""
         self.between = between
         """The partitioned tables below the named one that hold this partition."""
         theirs, own = above.writer, self.target.writer

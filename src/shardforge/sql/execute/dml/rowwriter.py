@@ -94,7 +94,7 @@ class IndexWriter:
         """Whether a change of any column may change the entry."""
         types = {column.id: column.type_oid for column in table.columns}
         self.types = [types.get(part.column_id, part.type_oid) for part in index.columns]
-        """Of the indexed values."""
+        """The types of the indexed values."""
         self._shown = self._reader(position, layout, expressions)
         keys = [part.sort_keys for part in index.columns]
         self._values = _keyed(self._shown, keys, self.types) if any(keys) else self._shown

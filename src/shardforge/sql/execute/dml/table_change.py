@@ -1,4 +1,4 @@
-"""What the operators of INSERT, UPDATE and DELETE share: the statement's triggers around the changes of its rows."""
+"""The base of the operators of INSERT, UPDATE and DELETE: it fires statement triggers around the row changes."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ class Affected(NamedTuple):
     named: frozenset[int]
     """For UPDATE OF: those that are set, and the generated ones that follow."""
     changed: frozenset[int]
-    """Those whose values may differ afterwards: all, where a trigger may change the row."""
+    """The columns whose values may differ afterwards: all, where a trigger may change the row."""
 
 
 class Target:
@@ -130,7 +130,7 @@ class Target:
     # ---- changing --------------------------------------------------------------------------------
 
     def affected(self, assigned: frozenset[int]) -> Affected:
-        """What an update that sets these columns concerns."""
+        """The columns affected by an update that sets these."""
         found = self._affected.get(assigned)
         if found is None:
             change, fires = self.change, has_before(self.table, UPDATE)

@@ -167,7 +167,7 @@ class Triggers:
         return old if new is None else new
 
     async def instead(self, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
-        """What INSTEAD OF triggers make of a change of a view's row; None: they have done nothing."""
+        """The row that INSTEAD OF triggers return for a change of a view's row; None: they have done nothing."""
         for trigger in self.firing("i", operation):
             row = await self._passed(trigger, operation, old, new, run)
             if row is None:

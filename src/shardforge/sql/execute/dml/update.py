@@ -49,7 +49,7 @@ class LockedSource:
         self.scan: TableScanOperator | None = None
         """The scan, when it is by the whole primary key."""
         self.met: RowTests | None = None
-        """What row security asks of the rows as they are."""
+        """The row security tests for the existing rows."""
         self._table: TableScanOperator | None = None
         """The scan, when there is nothing else: a row's key and value say all of the source row."""
         if isinstance(source, nodes.TableScan):
@@ -143,7 +143,7 @@ class LockedSource:
                 await run.changed()
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
-        """Those of the rows that are there, locked. Raises: Restart."""
+        """Lock the rows and return those that exist. Raises: Restart."""
         found = {row[self._key]: row for row in self._not_written(rows, run)}
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.BLOCK)
         if any(lock.changed for lock in held):

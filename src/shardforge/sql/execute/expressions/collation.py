@@ -14,7 +14,7 @@ from shardforge.sql.types.values import Array
 
 
 def key_function(locale: str, type_oid: int) -> Callable[[str], bytes]:
-    """What makes the keys of texts of a type."""
+    """The function that makes collation keys for texts of a type."""
     key_of = collation_key(locale)
     return (lambda text: key_of(text.rstrip(" "))) if type_oid == oids.BPCHAR else key_of
 

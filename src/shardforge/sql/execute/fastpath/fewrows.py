@@ -39,7 +39,7 @@ class ManyError(Exception):
 
 
 class UnknownError(Exception):
-    """What is asked for is not known without waiting."""
+    """The requested data is not available without waiting."""
 
 
 class _Scan:
@@ -87,7 +87,7 @@ class _Scan:
 
 
 def _found(source: Newest, keys: Sequence[bytes]) -> Pairs:
-    """What there is under these keys."""
+    """The stored pairs under these keys."""
     found = []
     for key in keys:
         entry = source.newest_now(key)
@@ -141,7 +141,7 @@ class FewRows:
         self._joins = [_Join(join) for join in joins]
         columns = joins[-1].columns if joins else scan.columns
         self._calls: list[Accumulator] | None = None
-        """What makes one row of all."""
+        """The aggregate calls that reduce all rows to one."""
         if aggregate is not None:
             self._calls = [accumulator(call, layout_of(columns)) for call in aggregate.calls]
             columns = aggregate.columns

@@ -15,7 +15,7 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
 class FirstLock:
-    """Of one statement."""
+    """The first row lock of one statement."""
 
     __slots__ = ("_key", "policy", "strength")
 

@@ -26,7 +26,7 @@ INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
 
 class Newest(Protocol):
-    """What is read without waiting: a transaction, or what is committed now."""
+    """A source of rows that needs no waiting: a transaction, or the latest committed state."""
 
     def newest_now(self, key: bytes) -> Entry | None:
         """The newest version of a row; None when that is not known without waiting."""
@@ -38,7 +38,7 @@ class Newest(Protocol):
 
 
 class Parameters:
-    """What the expressions of a statement about one row are evaluated with."""
+    """The evaluation context for the expressions of a statement about one row."""
 
     __slots__ = ("eval", "outer", "params")
 

@@ -20,7 +20,7 @@ WEIGHT_MAX = 16_384
 """Terms in all, each counted as often as it is evaluated for a row."""
 
 Place: TypeAlias = int
-"""Of another term."""
+"""The position of another term."""
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, tag=0):
