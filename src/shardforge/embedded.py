@@ -27,7 +27,7 @@ def open_database(
     database: str = "",
     tls: bool | str | Path = False,
 ) -> Client:
-    """What `shardforge.connect` gives."""
+    """The implementation of `shardforge.connect`."""
     if isinstance(place, str) and place.rpartition(":")[2].isdecimal():
         return connect(place, user=user, password=password, database=database, tls=tls)
     return EmbeddedClient(Path(place) if place else None, user, database)

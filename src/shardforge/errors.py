@@ -23,7 +23,7 @@ TEXT_MAX: Final = 1 << 20
 
 
 class Reaction(enum.Enum):
-    """What a caller may do after an error."""
+    """The reaction open to a caller after an error."""
 
     FIX_STATEMENT = "fix the statement"
     RETRY_TRANSACTION = "retry the transaction"
@@ -33,7 +33,7 @@ class Reaction(enum.Enum):
 
 
 def reaction_to(sqlstate: str) -> Reaction:
-    """What a caller may do, from the SQLSTATE alone."""
+    """The reaction open to a caller, from the SQLSTATE alone."""
     if sqlstate in ("40003", "08007"):
         return Reaction.OUTCOME_UNKNOWN
     if sqlstate in ("40001", "40P01"):
@@ -93,7 +93,7 @@ class DatabaseError(Exception):
 
     @property
     def reaction(self) -> Reaction:
-        """What the caller may do."""
+        """The reaction open to the caller."""
         return reaction_to(self.sqlstate)
 
     def __str__(self) -> str:
@@ -165,7 +165,7 @@ def serialization_failure(detail: str = "", *, cause: str = "update") -> Transac
 
 
 def internal_error(error: BaseException) -> DatabaseError:
-    """What a client is told of a mistake of ours; the log has the rest."""
+    """The error that a client gets for a bug of ours; the log has the rest."""
     return DatabaseError(
         f"internal error: {type(error).__name__}: {error}",
         "XX000",

@@ -83,7 +83,7 @@ class Network(Protocol):
         ...
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:
-        """What the node's handler for `method` answers. Calls may overtake each other.
+        """The answer of the node's handler for `method`. Calls may overtake each other.
 
         The future raises a DatabaseError as the handler raised it, and NetworkError 08006 when no answer came in time
         or none can come. In that case the call may or may not have been carried out, and may yet be. Whoever cancels
@@ -92,7 +92,7 @@ class Network(Protocol):
         ...
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Who takes the frames that arrive."""
+        """Set the handler for the frames that arrive."""
         ...
 
     def has_older_nodes(self) -> bool:
@@ -100,7 +100,7 @@ class Network(Protocol):
         ...
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Who is told when the connection from a node has broken: its process has ended, or the way to it is cut."""
+        """Set the handler for a broken connection from a node: its process has ended, or the way to it is cut."""
         ...
 
     def serve(self, method: str, handler: CallHandler) -> None:

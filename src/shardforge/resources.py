@@ -1,4 +1,4 @@
-"""What the machine has, as far as this process may use it."""
+"""The machine's resources, as far as this process may use them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node counts about itself: plain counters and histograms, cheap enough for the hot path. No exporters.
+"""A node's metrics: plain counters and histograms, cheap enough for the hot path. No exporters.
 
 Units are in the names; histograms are of seconds, cumulative on export as Prometheus wants them.
 """

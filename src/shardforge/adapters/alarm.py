@@ -30,7 +30,7 @@ _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
 
 
 def is_interruptible(names: dict[str, Any]) -> bool:
-    """What the module with these globals says in INTERRUPTIBLE, or else the nearest package around it."""
+    """The value of INTERRUPTIBLE in the module with these globals, or else in the nearest package around it."""
     package = names.get("__name__", "")
     while "INTERRUPTIBLE" not in names:
         package = package.rpartition(".")[0]

@@ -43,7 +43,7 @@ def use_certificates(
 
 
 def ask_node(host: str, method: str, body: bytes = b"", seconds: float = ASK_SECONDS) -> bytes:
-    """What the node at `host` answers. Raises DatabaseError."""
+    """The answer of the node at `host`. Raises DatabaseError."""
     from shardforge.server.peer.network import PeerNetwork  # other commands need none of it
 
     async def ask() -> bytes:

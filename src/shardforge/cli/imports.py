@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 class Decimal(StrEnum):
-    """What stands before the digits of a fraction."""
+    """The decimal separator."""
 
     POINT = "point"
     COMMA = "comma"
 
 
 class Dates(StrEnum):
-    """What comes first in 03/04/2024."""
+    """The order of day and month in 03/04/2024."""
 
     DMY = "dmy"
     MDY = "mdy"

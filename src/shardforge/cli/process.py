@@ -25,7 +25,7 @@ from shardforge.server.handover import Intake, Links
 from shardforge.storage.layout import DataDirectory
 
 READY = Struct("!I")
-"""What a process says on its line once it serves: its node's id."""
+"""The message that a process sends on its line once it serves: its node's id."""
 EXIT_LEFT = 10
 """The node has left its cluster."""
 EXIT_ORPHANED = 11
@@ -63,7 +63,7 @@ def _forget_other_cluster(folder: Path) -> None:
 
 
 def _joining(node: Node, machine: NodeId | None) -> Callable[[socket.socket], object]:
-    """What is done with a link to another process; may be called on any thread."""
+    """The handler for a link to another process; may be called on any thread."""
     server, loop = node.server, asyncio.get_running_loop()
     assert server is not None, "started"
     listener = server.listener

@@ -21,7 +21,7 @@ from shardforge.txn.coordinator import Isolation
 
 
 async def trial_restore(archive: Archive, at: Timestamp, progress: Callable[[int, int], None]) -> list[str]:
-    """What was restored, a line for each database. Raises StorageError XX001 when an index lacks entries."""
+    """A summary of the restored data, a line a database. Raises StorageError XX001 when an index lacks entries."""
     defaults = Config()
     with tempfile.TemporaryDirectory(prefix="shardforge-trial-") as folder:
         cluster = replace(defaults.cluster, data_directory=folder, bind_address="127.0.0.1:0")

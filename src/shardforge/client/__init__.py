@@ -167,7 +167,7 @@ class Client:
         )
 
     def _awaited(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """What takes many calls is written once, for asyncio. A thread of its own, as the caller's may have a loop."""
+        """Run an operation of many calls with the asyncio client, on its own thread: the caller's may have a loop."""
 
         async def run() -> T:
             async with AsyncClient(self._target) as client:

@@ -1,4 +1,4 @@
-"""What both clients share: requests, results, and errors as exceptions of `shardforge.errors`.
+"""The code that both clients share: requests, results, and errors as exceptions of `shardforge.errors`.
 
 Invariant: an error says that nothing was done (08001, or what the server says), or that nobody knows (08007, 40003).
 """
@@ -54,7 +54,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one statement gave."""
+    """The result of one statement."""
 
     columns: tuple[Column, ...]
     rows: list[tuple[Any, ...]]
@@ -65,7 +65,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """What a transaction gave. `committed_before`: one with its commit key had been committed, and it did nothing."""
+    """A transaction's result. `committed_before`: one with its commit key had been committed, and it did nothing."""
 
     results: list[Result]
     committed_before: bool
@@ -108,7 +108,7 @@ class Target:
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """Who calls."""
+        """The caller's credentials."""
         pair = self.user if self.password is None else f"{self.user}:{self.password}"
         return (("authorization", "Basic " + base64.b64encode(pair.encode()).decode()),)
 

@@ -190,7 +190,7 @@ def _decimals(texts: pa.ChunkedArray) -> pa.ChunkedArray:
 
 
 class _Received(io.RawIOBase):
-    """What a COPY sends, as a file."""
+    """The output of a COPY, as a file."""
 
     def __init__(self, copy: psycopg.Copy) -> None:
         super().__init__()

@@ -180,7 +180,7 @@ _ARRAYS = {
 
 
 def reader_of(type_oid: int) -> Reader | None:
-    """What reads the text of a column's values; None where the text is the value."""
+    """The parser for the text of a column's values; None where the text is the value."""
     element = _ARRAYS.get(type_oid)
     if element is None:
         return _SCALARS.get(type_oid)

@@ -40,7 +40,7 @@ def key(default: Any, check: Callable[[Any], Any], expected: str, doc: str) -> A
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfig:
-    """Who this node is and where it listens."""
+    """The node's identity and addresses."""
 
     name: str = key("shardforge", values.name, "a name: a letter, then letters, digits, _ or -", "Name of the cluster.")
     node_id: int = key(
@@ -337,7 +337,7 @@ class ColumnsConfig:
 
 @dataclass(frozen=True, slots=True)
 class SecurityConfig:
-    """Who may connect, and how."""
+    """The settings that decide who may connect, and how."""
 
     authentication: str = key(
         "trust-loopback",
@@ -370,7 +370,7 @@ class SecurityConfig:
 
 @dataclass(frozen=True, slots=True)
 class MonitoringConfig:
-    """What operators see."""
+    """The settings of monitoring."""
 
     metrics_port: int = key(
         0,

@@ -38,7 +38,7 @@ _SHORT_DECIMAL: Final = re.compile(r"-?(0|[1-9]\d{0,8})\.\d{1,8}", re.ASCII).ful
 _DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
 _STRINGS: Final = "S"
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
-"""Of pg_type: booleans, dates, numbers and intervals. Columns of other types get the cells as they are written."""
+"""The pg_type categories of booleans, dates, numbers and intervals. Other columns get the cells as they are written."""
 _REMEMBERED_MAX: Final = 1000
 _ANY_CENTURY: Final = 2000
 """Serves until a column with years of two digits is refused."""
@@ -191,7 +191,7 @@ class Kind:
         return self.form.read(value) if value else None
 
     def notes(self) -> Iterator[str]:
-        """What is read otherwise than it is written, and why a column stays text."""
+        """Notes on cells that are read otherwise than written, and on why a column stays text."""
         column = f"column {shown(self.name)}"
         if self._first_missing is not None and self._takes_nulls:
             yield f"{column}: NULL in {counted(self._missing, 'cell')}, such as {self._first_missing}; see --null"

@@ -28,7 +28,7 @@ class Source(Protocol):
     size: int
     """How many rows it has."""
     notes: list[str]
-    """What is left out, or read otherwise than it is written."""
+    """Notes on data that is left out, or read otherwise than it is written."""
 
     def rows(self) -> Iterator[Sequence[str | None]]:
         """The rows, as texts for COPY."""

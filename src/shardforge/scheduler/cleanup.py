@@ -1,4 +1,4 @@
-"""What is awaited when work has ended or failed.
+"""Cleanup that is awaited when work has ended or failed.
 
 Compiled code must not wait where it handles an exception: mypyc keeps that exception in a place that all coroutines
 share, so what is raised afterwards may be another one's, or none. There it calls these, which are interpreted.
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 async def followed_by(work: Awaitable[T], end: Callable[[], Awaitable[object]]) -> T:
-    """What `work` returns or raises, after `end`."""
+    """Await `work` and then `end`, whether `work` returns or raises."""
     try:
         return await work
     finally:
@@ -24,7 +24,7 @@ async def followed_by(work: Awaitable[T], end: Callable[[], Awaitable[object]]) 
 
 
 async def undone_by(work: Awaitable[T], undo: Callable[[], Awaitable[object]]) -> T:
-    """What `work` returns; an error of it, or its cancellation, after `undo`. Other exceptions say no such thing."""
+    """Await `work`; after a DatabaseError or cancellation, but no other exception, await `undo` and raise again."""
     try:
         return await work
     except (DatabaseError, asyncio.CancelledError):

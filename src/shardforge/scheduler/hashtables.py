@@ -21,7 +21,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 KEYS_MAX: Final = 80_000
-"""Of one dictionary. It would move them at 87,382."""
+"""The most keys of one dictionary. It would be resized at 87,382."""
 PARTS: Final = 256
 SLOTS: Final = 16_381
 """A prime, because the hash of an integer is the integer."""

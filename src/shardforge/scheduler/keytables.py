@@ -15,7 +15,7 @@ from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
 V = TypeVar("V")
 
 KEYS_MAX: Final = 40_000
-"""Of the first dictionary. It would move them at 43,691."""
+"""The most keys of the first dictionary. It would be resized at 43,691."""
 _NO_PARTS: Final[list[Any]] = []
 
 
@@ -33,7 +33,7 @@ class KeyTable(Generic[V]):
         self._first: dict[bytes, V] = {}
         self._divided: Divided[bytes, V] | None = None
         self._parts: list[dict[bytes, V]] = _NO_PARTS
-        """Those of `_divided`, which compiled code reaches quicker here."""
+        """The parts of `_divided`, which compiled code reaches quicker here."""
         self._further = 0
         """How many keys they have."""
 

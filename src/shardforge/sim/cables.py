@@ -1,4 +1,4 @@
-"""What TCP is between simulated nodes: things arrive in order, or the connection breaks, and each side notices later.
+"""TCP between simulated nodes: data arrives in order, or the connection breaks, and each side notices later.
 
 Over such cables run the real connections of clients whose sessions another node holds, and the calls for their steps.
 """
@@ -118,7 +118,7 @@ class Plug(asyncio.Transport):
     abort = close
 
     def pause_reading(self) -> None:
-        """What comes is little."""
+        """Do nothing: little data arrives."""
 
     def resume_reading(self) -> None:
         """Nothing was held back."""
@@ -146,7 +146,7 @@ class Port:
         world.ports[node] = self
 
     def accept(self, node: NodeId | None, origin: Origin | None) -> Connection:
-        """What serves a client: one that `node` has sent, or one that has come by itself."""
+        """A connection for a client: one that `node` has sent, or one that has come by itself."""
         forwarding = self._forwarding if origin is None else None
         made = Connection(self._sessions, self._connections, forwarding=forwarding, origin=origin, origin_node=node)
         self._order = [*(one for one in self._order if one in self._connections), made]
@@ -197,7 +197,7 @@ class Port:
         return near
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
-        """What the steps of another node answer, or a DatabaseError."""
+        """The answer of another node to a request, or a DatabaseError."""
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         line = self._lines.get(node)
         try:

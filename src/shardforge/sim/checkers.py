@@ -1,4 +1,4 @@
-"""What a history of a workload must satisfy, whatever happened to the cluster meanwhile. Pure functions.
+"""The properties that a workload's history must satisfy, whatever happened to the cluster meanwhile. Pure functions.
 
 An operation whose client heard nothing (`unknown`) may have taken effect at any time after it was begun, or never.
 Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe's memoisation of it.
@@ -77,7 +77,7 @@ class Transaction:
 
 
 def wrong_lists(transactions: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
-    """What is wrong with a history of transactions that read lists and append to them.
+    """The anomalies in a history of transactions that read lists and append to them.
 
     `final` gives the order of the appends. Looked for: appends lost, doubled, or there though refused; halves of
     transactions; reads that are no prefix; and cycles of the dependencies, with those of real time among them.
@@ -155,7 +155,7 @@ def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]
 
 
 def _follow_time(committed: Sequence[Transaction], after: dict[int, set[int]]) -> None:
-    """Who ended before another began comes first; moments are nodes of their own, so that the edges stay few."""
+    """Add real-time order: a transaction precedes those begun after its end. Moments are nodes, to keep edges few."""
     moments: list[tuple[float, int, bool]] = []
     for number, transaction in enumerate(committed):
         moments.append((transaction.began, number, True))
@@ -176,7 +176,7 @@ def _follow_time(committed: Sequence[Transaction], after: dict[int, set[int]]) -
 
 
 def _on_cycles(after: Mapping[int, set[int]]) -> list[int]:
-    """What is left when everything without predecessors, and then without successors, is taken away again and again."""
+    """The nodes left after repeatedly removing those without predecessors, and then those without successors."""
     left = dict(after)
     for graph in (dict(after), _reversed(after)):
         degree = dict.fromkeys(graph, 0)

@@ -25,12 +25,12 @@ KEPT = 0.9
 """How often a connection is used again."""
 
 REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000", "53100", "58030"}
-"""What a client may be told of a statement or transaction that had no effect, and that it may try again."""
+"""The SQLSTATEs of a statement or transaction that had no effect, and that the client may try again."""
 UNKNOWN = {"40003", "08006", "08007"}
 
 
 class Answer(Generic[T]):
-    """What became of an attempt: "ok" with a value, "refused" (it had no effect) or "unknown"."""
+    """The outcome of an attempt: "ok" with a value, "refused" (it had no effect) or "unknown"."""
 
     def __init__(self, outcome: str, value: T | None = None) -> None:
         self.outcome = outcome
@@ -134,7 +134,7 @@ class Client:
         return await self._outcome(asyncio.create_task(run()), seconds)
 
     async def ask(self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
-        """What `work` gives on a node that serves. Raises what it raises, and NetworkError when no answer comes."""
+        """The result of `work` on a serving node. Raises its errors, and NetworkError when no answer comes."""
         node = await self._find(False, seconds)
         if node is None or node.instance is None:
             raise NetworkError("no node serves", "08001")

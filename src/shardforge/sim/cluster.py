@@ -156,7 +156,7 @@ class SimNode:
 
     @property
     def instance(self) -> Instance | None:
-        """What sessions belong to, while this node serves."""
+        """The instance that sessions belong to, while this node serves."""
         return self.sessions.instance
 
     @property
@@ -172,7 +172,7 @@ class SimNode:
 
     @property
     def believed(self) -> NodeId | None:
-        """Who serves, as far as this node knows: to whom it passes clients on."""
+        """The leading node as far as this node knows, to which it forwards clients."""
         return None if self._peering is None else self._peering.leading_node()
 
     def session(self) -> Session:

@@ -24,7 +24,7 @@ _READERS: Final[dict[int, Callable[[str], Any]]] = {
     oids.BOOL: "t".__eq__,
 }
 _FIELD: Final = struct.Struct("!IHIhih")
-"""Of a column in a RowDescription, behind its name; the third is the type."""
+"""The fields of a column in a RowDescription, behind its name; the third is the type."""
 
 
 class Driver(asyncio.Transport):
@@ -37,7 +37,7 @@ class Driver(asyncio.Transport):
         self._received = asyncio.StreamReader()
         self._closing = False
         self._names: dict[str, bytes] = {}
-        """Of the statements that are prepared, by their texts."""
+        """The names of the statements that are prepared, by their texts."""
         self._prepared = 0
         self.idle = False
         """Whether everything is answered, and no transaction is open."""

@@ -1,4 +1,4 @@
-"""What happens to a simulated cluster, from a seed: crashes, partitions, bad weather, disks, clocks, pauses."""
+"""The faults of a simulated cluster, from a seed: crashes, partitions, bad weather, disks, clocks, pauses."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Faults:
         self.merges = 0
         """Shards that became a part of others, as far as the leading node could tell."""
         self.mistakes: list[str] = []
-        """What should not have come of a fault."""
+        """The unexpected consequences of faults."""
         self.damages = 0
         """Replicas of which a disk lost bytes."""
         self.interruptions = 0

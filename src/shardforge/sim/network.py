@@ -29,7 +29,7 @@ class SimNetwork:
         """Answers to others that have yet to come, in the order of their calls."""
         self._calls = 0
         self._waiting: list[Callable[[], None]] = []
-        """What came while the node stood still."""
+        """The deliveries that arrived while the node was paused."""
         world.networks[node] = self
 
     def close(self) -> None:
@@ -57,7 +57,7 @@ class SimNetwork:
         self._known.discard(node)
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Who takes frames."""
+        """Set the handler for frames."""
         self._take = handler
 
     def has_older_nodes(self) -> bool:
@@ -65,7 +65,7 @@ class SimNetwork:
         return False
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Who is told when the connection from a node has broken."""
+        """Set the handler for a broken connection from a node."""
         self._lose = handler
 
     def _broken(self, node: NodeId) -> None:
@@ -73,7 +73,7 @@ class SimNetwork:
             self._when_awake(partial(self._lose, node))
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Who answers calls of a method."""
+        """Set the handler for calls of a method."""
         self._handlers[method] = handler
 
     # ---- frames ----------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""What readers of the past must have seen, given what was kept of a history of transactions. Pure.
+"""The check of stale reads against the part of a history of transactions that was kept. Pure.
 
 The transactions follow one another: each appends its name to one list, under its lock. A reader sees the list, and so
 how far the state is that it reads, and in which history.
@@ -36,7 +36,7 @@ class Look(NamedTuple):
 def wrong_pasts(
     acknowledged: Iterable[Move], looks: Iterable[Look], kept: Sequence[int], *, may_lose: bool
 ) -> list[str]:
-    """What is wrong with what was acknowledged and read. `kept` is the list at the end."""
+    """The anomalies among acknowledged writes and reads. `kept` is the list at the end."""
     moves = sorted(acknowledged, key=lambda move: move.at)
     lost = [move for move in moves if list(kept[move.number - 1 : move.number]) != [move.name]]
     wrong = [f"{move} was acknowledged, and is lost" for move in lost if not may_lose]

@@ -45,7 +45,7 @@ _CACHED = type(lru_cache(abs))
 
 @dataclass(slots=True)
 class Report:
-    """What a simulation saw. `trace` is the same for the same seed and program."""
+    """The result of a simulation. `trace` is the same for the same seed and program."""
 
     seed: int
     workload: str
@@ -291,7 +291,7 @@ class _Simulation:
 
 
 def _checksum(replica: Replica) -> int | str:
-    """Of every pair of a replica's state machine; of one that cannot be read, its damage."""
+    """The checksum of all pairs of a replica's state machine, or its damage if it cannot be read."""
     crc = 0
     try:
         for key, value in replica.engine.scan(b"", b"\xff"):

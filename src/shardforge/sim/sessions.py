@@ -18,18 +18,18 @@ T = TypeVar("T")
 
 
 class SimSessions:
-    """Those of one node, from its start to its crash."""
+    """The sessions of one node, from its start to its crash."""
 
     def __init__(self, connected: Sessions) -> None:
         self.connected = connected
         self.remote = connected.remote
-        """What those run on whose leader is another node."""
+        """The instance for sessions whose leading node is another node."""
         self._clients: set[asyncio.Task[Any]] = set()
         self._readers: set[asyncio.Task[Any]] = set()
 
     @property
     def instance(self) -> Instance | None:
-        """What those of the leader term belong to, while there is one."""
+        """The instance that the sessions of the leader term belong to, while there is one."""
         return self.connected.instance
 
     def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

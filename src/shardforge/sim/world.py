@@ -1,4 +1,4 @@
-"""What surrounds simulated nodes: weather, clocks that drift and jump, disks that take time and break, pauses.
+"""The environment of simulated nodes: weather, clocks that drift and jump, disks that take time and break, pauses.
 
 Every random choice comes from the world's one generator, and every delivery goes into its trace: equal seeds give equal
 traces.
@@ -31,7 +31,7 @@ SLOWNESS = 100
 
 @dataclass(slots=True)
 class Weather:
-    """What the network and the disks are like now."""
+    """The current conditions of the network and the disks."""
 
     loss: float = 0.0
     duplicates: float = 0.0
@@ -114,7 +114,7 @@ class SimClock:
         return int(asyncio.get_running_loop().time() * self._rate * 1e9)
 
     def wall_us(self) -> int:
-        """What this node takes for the time of day."""
+        """This node's wall clock."""
         return WALL_START_US + self.monotonic_ns() // 1000 + self.wall_offset_us
 
     async def sleep(self, seconds: float) -> None:

@@ -68,7 +68,7 @@ SETTLE_SECONDS = 0.5
 """How long until what could not be settled is tried again."""
 
 NeighboursOf = Callable[[int], Neighbours]
-"""Those of a leader term."""
+"""A function that gives the `Neighbours` of a leader term."""
 
 logger = logging.getLogger("shardforge.store")
 
@@ -263,7 +263,7 @@ class Store:
             await self._settle(remote.descriptor)
 
     async def _settle(self, shard: ShardDescriptor) -> None:
-        """What older leader terms left in a shard half done, as soon as all that takes part in it can be reached."""
+        """Settle the work that older leader terms left half done in a shard, once all participants are reachable."""
         while True:
             try:
                 await self._settle_rows(shard)

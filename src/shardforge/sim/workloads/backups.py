@@ -186,7 +186,7 @@ class BackedUp:
         self._restoring = None
 
     async def judge(self, session: Session) -> list[str]:
-        """What was restored, and the last backup; each must be a state that was, the older the shorter."""
+        """Check the restores and the last backup: each must be a past state, the older the shorter."""
         wrong = list(self.wrong)
         backups = await self._archive.backups()
         cluster = LocalCluster(session.instance)

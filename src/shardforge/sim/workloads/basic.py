@@ -1,4 +1,4 @@
-"""What the clients of a simulated cluster do, and what must be true of what they saw.
+"""The basic workloads: the operations of simulated clients, and the checks of their results.
 
 A workload makes its tables, takes one step of one client at a time, and judges at the end, when every fault is healed.
 """
@@ -49,7 +49,7 @@ class Workload(Protocol):
         ...
 
     async def judge(self, session: Session) -> list[str]:
-        """What is wrong, now that everything is over."""
+        """The anomalies found at the end of the run."""
         ...
 
 
@@ -451,4 +451,4 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
 }
 """The workloads by the names that --workload takes."""
 AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")
-"""Those whose clients do more than execute statements."""
+"""The workloads whose clients do more than execute statements."""

@@ -13,7 +13,7 @@ PARENTS = 3
 NAMES = 5
 THINKING_SECONDS = 0.08
 VIOLATIONS = ("23503", "23505")
-"""Of a foreign key, and of a unique one."""
+"""The SQLSTATEs of foreign key and unique violations."""
 
 
 class Families:
@@ -51,7 +51,7 @@ class Families:
         await client.attempt(lambda session: _change(session, level, change, pause))
 
     async def judge(self, session: Session) -> list[str]:
-        """What readers saw, and what is there in the end."""
+        """The anomalies that readers saw, and those of the final state."""
         return [*self.wrong, *await _broken(session)]
 
 

@@ -146,7 +146,7 @@ class Followed:
         return names
 
     async def judge(self, session: Session) -> list[str]:
-        """What readers saw, and the last state."""
+        """The anomalies that readers saw, and those of the final state."""
         kept = await self._look(session, "strong")
         may_lose = session.instance.config.replication.async_replication
         return self.wrong + wrong_pasts(self._acknowledged, self._looks, kept, may_lose=may_lose)

@@ -29,7 +29,7 @@ class Holder:
 
 
 class Holders:
-    """Who has a lock writes its own number beside it, and finds that number there until it gives the lock back."""
+    """A lock's holder writes its own number beside it, and finds that number there until it gives the lock back."""
 
     def __init__(self) -> None:
         self._sessions = 0

@@ -75,7 +75,7 @@ class Ledger:
         return {row[0] for row in found}
 
     async def judge(self, session: Session) -> list[str]:
-        """What was acknowledged is there, and was seen by every auditor who came after its first row."""
+        """Check that each acknowledged booking is there, and was seen by every auditor who came after its first row."""
         there = await self._booked(session)
         for number, booking in enumerate(self._bookings):
             if booking.outcome != "unknown" and (number in there) != (booking.outcome == "ok"):

@@ -70,7 +70,7 @@ class Loads:
         return "copied"
 
     def _check(self, found: list[tuple[int, int, int, int]], began: float) -> None:
-        """What somebody saw, who began to look at this place in the order of events; 0: who was told nothing."""
+        """Check the rows of a reader that began at `began` in the order of events; 0: it was told nothing."""
         there = {batch for batch, *_ in found}
         for batch, count, least, most in found:
             if batch >= 0 and (count, least) != (ROWS, most):

@@ -71,5 +71,5 @@ class Queue:
         return [f"place {place} was taken {count} times" for place, count in rows]
 
     async def judge(self, session: Session) -> list[str]:
-        """What readers saw, and what is there in the end."""
+        """The anomalies that readers saw, and those of the final state."""
         return [*self.wrong, *await self._taken_twice(session)]

@@ -1,4 +1,4 @@
-"""What a worker does for a COPY into a table that others use: it makes the rows, and their index entries.
+"""A worker's part of a COPY into a table that others use: it makes the rows, and their index entries.
 
 A session writes them, or only locks them: then the worker keeps them, and makes files when the transaction commits.
 """
@@ -107,7 +107,7 @@ class _Placed:
             self._rows, self._keys = self._rows[order], self._keys.take(pa.array(order))
 
     def of(self, start: int, end: int) -> list[tuple[bytes, int]]:
-        """Those of some rows, each with its row's place among them."""
+        """The entries of some rows, each with its row's place among them."""
         low, high = np.searchsorted(self._rows, (start, end)).tolist()
         return list(zip(self._keys[low:high].to_pylist(), (self._rows[low:high] - start).tolist(), strict=True))
 

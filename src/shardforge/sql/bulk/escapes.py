@@ -16,7 +16,7 @@ _LETTERS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v
 
 
 def unescaped(raw: str) -> str:
-    """What a field of the text format stands for. Raises: 22021 where numbered bytes are no text."""
+    """The value of a field of the text format. Raises: 22021 where numbered bytes are no text."""
     # A zero byte, which no text has, stands for an escaped backslash: each other backslash then begins an escape.
     text = raw.replace("\\\\", "\0")
     if "\\" in text:

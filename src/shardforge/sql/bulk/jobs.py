@@ -1,4 +1,4 @@
-"""What a worker does: a `Load` of what a client sends, or a `Copying` of stored rows to other indexes or a new layout.
+"""The jobs of workers: a `Load` of what a client sends, or a `Copying` of stored rows to other indexes or a new layout.
 
 Both end in files. A job gathers rows until a run is full, is then given a timestamp, writes the run as files, and goes
 on. So its memory is bounded, and each file is on its way while the next run is gathered.
@@ -98,7 +98,7 @@ class _Job:
             runs.clear()
 
     def seen(self) -> list[Seen]:
-        """What another job has to know for its `twice`."""
+        """The record of seen keys that another job needs for its `twice`."""
         return [runs.seen.told() for runs in self._runs]
 
     def twice(self, *others: Sequence[Seen]) -> Twice | None:

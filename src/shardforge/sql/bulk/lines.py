@@ -1,4 +1,4 @@
-"""What a client sends in a COPY, as the columns of its table: a block of whole lines after the other."""
+"""The data of a client's COPY, as the columns of its table: a block of whole lines after the other."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class Lines:
         self._numbers.clear()
 
     def left(self, data: bytes) -> bytes:
-        """What somebody else has to read: these lines, and all that came after them."""
+        """The bytes left to another reader: these lines, and all that came after them."""
         data += (b"\\.\n" if self._ended else b"") + self._rest
         self._rest = b""
         return data

@@ -1,4 +1,4 @@
-"""What a node and its workers say to each other. Loads neither numpy nor pyarrow, which takes a moment. PURE."""
+"""The messages between a node and its workers. Loads neither numpy nor pyarrow, which takes a moment. PURE."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Sent(msgspec.Struct, frozen=True):
     columns: tuple[int, ...]
     """The ids of those that are given, in the order of the fields."""
     constants: dict[int, str]
-    """What other columns have in all rows, as text; else it is NULL, or one of the numbers that come with the bytes."""
+    """The constant values of other columns, as text; the rest are NULL, or get the numbers that come with the bytes."""
     form: TextFormat
     header: bool
     settings: Settings
@@ -103,7 +103,7 @@ class Portion(msgspec.Struct, frozen=True):
 
 
 class Reading(enum.Enum):
-    """What became of a block of lines."""
+    """The outcome of reading a block of lines."""
 
     MADE = "made"
     LEFT = "somebody else has to read these lines"
@@ -136,7 +136,7 @@ class CopyRequest(msgspec.Struct, frozen=True, tag=True):
     spans: tuple[tuple[bytes, bytes], ...]
     """Where the keys of the rows are."""
     timestamp: int
-    """What is read is as of then."""
+    """The timestamp at which the rows are read."""
     folder: str
     plain: bool
 
@@ -151,13 +151,13 @@ class Progress(msgspec.Struct, frozen=True):
     done: bool = False
     """Whether there is nothing more to gather."""
     left: bytes = b""
-    """Of a load: lines that somebody else has to read, and all that follow them. The job takes no more."""
+    """The lines of a load that are left to another reader, and all that follow them. The job takes no more."""
     lines: int = 0
     """Lines before those, a header included."""
     doubtful: bool = False
-    """Of stored rows: one of them cannot be in the new table."""
+    """Whether one of the stored rows cannot be in the new table."""
     last: bytes = b""
-    """Of stored rows: no later key has been gathered."""
+    """The bound of a copy of stored rows: no later key has been gathered."""
 
 
 class Sorted(msgspec.Struct, frozen=True):

@@ -53,7 +53,7 @@ class SeenKeys:
             stream.write_batch(pa.record_batch([keys, pa.array(rows + first)], schema=_SCHEMA))
 
     def told(self) -> Seen:
-        """What another worker has to know."""
+        """The record of seen keys that another worker needs."""
         return Seen(str(self._path), self._ranges, self.doubtful)
 
     def twice(self, others: Sequence[Seen] = ()) -> Twice | None:

@@ -62,5 +62,5 @@ class TermMaker:
 
 
 def maker_of(table: Table, index: Index) -> EntryMaker | TermMaker:
-    """What makes the entries of an index."""
+    """The maker of the entries of an index."""
     return TermMaker(table, index) if index.inverted else EntryMaker(table, index)

@@ -75,7 +75,7 @@ class TextReader:
         self._types = {
             name: _AT_ONCE.get(column.type_oid, pa.string()) for name, column in zip(names, columns, strict=True)
         }
-        """What pyarrow converts while it cuts; after the first value in another form it does so no more."""
+        """The types that pyarrow converts while it cuts; after the first value in another form it does so no more."""
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
         """By column id the values of each row, and how many rows there are. Raises: DoubtError."""

@@ -61,7 +61,7 @@ class Worker(Protocol):
         ...
 
     def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """What a method of the job returns, which is of that kind. Raises: WorkerError."""
+        """The result of a method of the job, which is of type `kind`. Raises: WorkerError."""
         ...
 
     def end(self) -> None:
@@ -222,7 +222,7 @@ class Work:
         self._busy = False
 
     async def call(self, method: str, *arguments: Any, kind: Any = None) -> Any:
-        """What a method of the job returns. Raises: WorkerError."""
+        """The result of a method of the job. Raises: WorkerError."""
         assert self._worker is not None, "the job is not over"
         return await self._run(partial(self._worker.call, method, arguments, kind))
 

@@ -38,7 +38,7 @@ class Activity(NamedTuple):
     query_start: int | None
     state_change: int | None
     number: int | None = None
-    """Of the transaction that it is in."""
+    """The number of the session's current transaction."""
     ssl: bool = False
     ssl_version: str | None = None
     ssl_cipher: str | None = None
@@ -54,7 +54,7 @@ class Setting(NamedTuple):
     reset: str
     read_only: bool
     row: SettingRow | None
-    """What PostgreSQL knows of it."""
+    """PostgreSQL's description of the setting."""
 
 
 class VirtualSettings(TypeSettings, Protocol):
@@ -95,7 +95,7 @@ class AdvisoryLock(NamedTuple):
 
 
 class DatabaseMetrics(NamedTuple):
-    """What pg_stat_database shows of one database, since the node began to serve."""
+    """The metrics that pg_stat_database shows of one database, since the node began to serve."""
 
     committed: int
     rolled_back: int
@@ -106,7 +106,7 @@ class DatabaseMetrics(NamedTuple):
 
 
 class TableMetrics(NamedTuple):
-    """What pg_stat_user_tables shows of one table, since the node began to serve."""
+    """The metrics that pg_stat_user_tables shows of one table, since the node began to serve."""
 
     scans: int
     rows_scanned: int
@@ -118,7 +118,7 @@ class TableMetrics(NamedTuple):
 
 
 class VirtualContext(Protocol):
-    """What the rows of catalog tables are made from."""
+    """The sources of the rows of catalog tables."""
 
     @property
     def snapshot(self) -> CatalogSnapshot: ...
@@ -154,11 +154,11 @@ class VirtualContext(Protocol):
         ...
 
     def database_metrics(self, name: str) -> DatabaseMetrics:
-        """What was done in a database."""
+        """The usage counters of a database."""
         ...
 
     def table_metrics(self, table: Table) -> TableMetrics:
-        """What was done with a table, and how many rows it has."""
+        """The usage counters and the row counts of a table."""
         ...
 
     def index_scans(self, index: Index) -> tuple[int, int]:
@@ -210,7 +210,7 @@ SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16
 
 
 def sequence_as_table(sequence: SequenceDescriptor, schema: str) -> VirtualTable:
-    """What SELECT ... FROM a sequence reads: its one row."""
+    """A sequence as a table of one row, for SELECT ... FROM."""
 
     def rows(context: VirtualContext) -> Iterable[tuple[Any, ...]]:
         [position] = context.sequence_positions([sequence])

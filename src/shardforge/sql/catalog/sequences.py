@@ -74,7 +74,7 @@ class SequenceStore:
         self._rowids: dict[int, _Cache] = {}
 
     def memories(self) -> Iterable[dict[int, Any]]:
-        """What is kept by the number of a storage. Who removes an entry leaves a gap in its values, and no more."""
+        """The caches by storage number. Removing an entry only leaves a gap in its values."""
         return self._caches, self._rowids
 
     # ---- sequences -------------------------------------------------------------------------------
@@ -133,7 +133,7 @@ class SequenceStore:
         self._caches.pop(sequence.storage_id, None)
 
     async def position(self, sequence: Sequence) -> codec.Position:
-        """What `SELECT last_value, is_called` shows: values only reserved count as not yet given."""
+        """The position that `SELECT last_value, is_called` shows: values only reserved count as not yet given."""
         data = await self._coordinator.read_latest(codec.sequence_key(sequence.storage_id))
         if data is None:
             return codec.Position(sequence.start, called=False)
@@ -250,7 +250,7 @@ def defined(user: SequenceUser, oid: int) -> Sequence:
 
 
 class SequenceState:
-    """What one session remembers of sequences: the values that it was given, for currval and lastval."""
+    """One session's sequence state: the values that it was given, for currval and lastval."""
 
     __slots__ = ("current", "draws", "last", "modes", "user", "wanted")
 

@@ -1,4 +1,4 @@
-"""What a DDL statement works with: `DdlContext` is the session's side, `Ddl` the statement's.
+"""The context of a DDL statement: `DdlContext` is the session's side, `Ddl` the statement's.
 
 `Ddl.apply` is the only place where descriptors are written. It puts an object's row and the rows of its names
 into the session's transaction, and moves the session to an overlay snapshot, so that the next step sees the change.
@@ -97,7 +97,7 @@ class DdlContext(Protocol):
     def store(self) -> CatalogStore: ...
     @property
     def workers(self) -> Workers | None:
-        """Who does bulk work."""
+        """The workers for bulk work."""
         ...
 
     @property
@@ -120,7 +120,7 @@ class DdlContext(Protocol):
 
     @property
     def access(self) -> Access | None:
-        """What limits the user; None: nothing does."""
+        """The user's access rights; None: they are unlimited."""
         ...
 
     @property
@@ -166,7 +166,7 @@ class Ddl:
         """The schema whose elements are being made; their names are looked up there first."""
         self.has_applied = False
         self._read = ctx.catalog
-        """What the statement knows of objects that it has not locked."""
+        """The catalog in which the statement has read the objects that it has not locked."""
         self._permitted = False
 
     @property
@@ -191,13 +191,13 @@ class Ddl:
 
     @property
     def owner(self) -> int:
-        """Who owns what is created."""
+        """The owner of new objects."""
         role = self.catalog.role_named(self.ctx.user)
         return SUPERUSER if role is None else role.id
 
     @property
     def current_role(self) -> Role:
-        """Who runs the statement. Raises: 42704 when it has gone."""
+        """The role that runs the statement. Raises: 42704 when it has gone."""
         return self.role({"roletype": "ROLESPEC_CURRENT_ROLE"})
 
     def role(self, node: Node) -> Role:
@@ -345,7 +345,7 @@ class Ddl:
 
     @contextmanager
     def permitted(self) -> Iterator[None]:
-        """What is changed meanwhile is no question of ownership: the statement has checked the rights that it takes."""
+        """Suspend ownership checks: the statement has checked the rights that it needs."""
         before, self._permitted = self._permitted, True
         try:
             yield
@@ -472,7 +472,7 @@ class Ddl:
         return now
 
     def current(self, change: Change, catalog: CatalogSnapshot | None = None) -> Descriptor | None:
-        """What there is now, or in `catalog`, of the object that a change is about."""
+        """The descriptor, now or in `catalog`, of the object that a change is about."""
         catalog = catalog or self.catalog
         if change.kind == "relation":
             found = catalog.relation_by_id(change.id)

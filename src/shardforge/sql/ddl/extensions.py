@@ -30,7 +30,7 @@ _DOMAINS: Final = {
         CONSTRAINT on_surface CHECK (
             abs({1}.cube_distance(value, '(0)'::{1}.cube) / {0}.earth() - '1'::float8) < '10e-7'::float8)"""
 }
-"""What an extension brings that is no fixed object: places are its own schema and those of what it requires."""
+"""The domains that extensions create; the placeholders are an extension's schema and those of its requirements."""
 
 
 _VIEWS: Final = {
@@ -153,7 +153,7 @@ async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
 
 
 def dropped_extension(ddl: Ddl, name: str, *, missing_ok: bool) -> Extension | None:
-    """What DROP EXTENSION names; None and a notice when there is none and it may. Raises: 42704, 0A000."""
+    """The extension to drop; None and a notice if it is missing and `missing_ok`. Raises: 42704, 0A000."""
     if name == BUILT_IN:
         raise unsupported("DROP EXTENSION plpgsql")
     if missing_ok and ddl.catalog.extensions.named(name) is None:

@@ -1,4 +1,4 @@
-"""What collations, objects of text search, and extended statistics have in common: ALTER, COMMENT and DROP.
+"""ALTER, COMMENT and DROP for collations, text search objects and extended statistics.
 
 Source: PostgreSQL 15, src/backend/commands/{alter,dropcmds,comment}.c.
 """
@@ -91,7 +91,7 @@ async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObje
 
 
 def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool) -> Kind | None:
-    """What a DROP names; None and a notice when there is none and it may. Raises: 42704, 3F000, 2BP01."""
+    """The object to drop; None and a notice if it is missing and `missing_ok`. Raises: 42704, 3F000, 2BP01."""
     try:
         found = object_named(ddl.catalog, kind, names, ddl.search_path)
     except QueryError as error:

@@ -60,7 +60,7 @@ _SQL_WORDS: Final = {
 
 
 def sql_words(kind: str) -> str:
-    """What statements call a kind of object that the parser calls `OBJECT_...`."""
+    """The SQL words for a kind of object that the parser calls `OBJECT_...`."""
     return _SQL_WORDS.get(kind) or kind.removeprefix("OBJECT_").replace("_", " ")
 
 

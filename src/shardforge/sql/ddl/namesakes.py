@@ -69,7 +69,7 @@ def with_aliases(query: Node, environment: BindEnvironment) -> tuple[Node, set[s
 
 
 def _nodes(node: Any, kind: str, stop: str = "") -> Iterator[Node]:
-    """What stands under a key in a tree, but not below `stop`."""
+    """The nodes under a key in a tree, but not below `stop`."""
     if isinstance(node, list):
         for item in node:
             yield from _nodes(item, kind, stop)

@@ -38,7 +38,7 @@ EXCLUSIVE: Final = sum(
 
 
 def lock_key(kind: str, oid: int, database: int) -> int:
-    """What stands for an object among the table locks: its oid, but for the schema that every database has."""
+    """An object's key among the table locks: its oid, but for the schema that every database has."""
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 

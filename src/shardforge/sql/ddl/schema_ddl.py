@@ -19,7 +19,7 @@ from shardforge.sql.ddl.views.query import DependentViews
 
 RunElement = Callable[[Ddl, Node], Awaitable[str]]
 _ORDER: Final = ("CreateSeqStmt", "CreateStmt", "ViewStmt", "IndexStmt", "CreateTrigStmt", "GrantStmt")
-"""What can be made with a schema, in the order in which it is."""
+"""The statements allowed inside CREATE SCHEMA, in the order in which they run."""
 
 
 async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:

@@ -80,7 +80,7 @@ def require_usage(ddl: Ddl, oid: int) -> None:
 
 
 def type_name(ddl: Ddl, node: Node) -> WrittenType:
-    """What a TypeName means. Raises: 42704, 42601."""
+    """The type that a TypeName means. Raises: 42704, 42601."""
     if node.get("setof"):
         raise QueryError("SETOF is not allowed here", "42601", position=position_of(node))
     if node.get("pct_type"):

@@ -1,4 +1,4 @@
-"""What functions may know beyond their arguments: the moment, the settings, randomness, session and catalog.
+"""The context of functions beyond their arguments: the moment, the settings, randomness, session and catalog.
 
 One context serves one session; the session sets its times and catalog before each statement. `catalog` answers
 for names and descriptions of objects, `session` for what is asked about the connection; both are reached by the

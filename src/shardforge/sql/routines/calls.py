@@ -87,7 +87,7 @@ class Procedure:
 
 
 class Routines:
-    """What a session runs of routines."""
+    """The entry point through which a session runs routines."""
 
     def __init__(self, host: Host, bodies: Bodies, make_cursor: MakeCursor) -> None:
         self._host = host
@@ -127,12 +127,12 @@ class Routines:
     # ---- bodies ----------------------------------------------------------------------------------
 
     def environment(self) -> BindEnvironment:
-        """What types and names in a body are looked up in."""
+        """The environment in which a body's types and names are looked up."""
         host = self._host
         return BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
 
     def _meaning(self) -> tuple[Any, ...]:
-        """What the meaning of a body depends on."""
+        """The state that the meaning of a body depends on."""
         return self._host.where(), self._host.settings.get("plpgsql.variable_conflict")
 
     def _body(self, routine: Routine, use: Use, kind: str = "function") -> Compiled:
@@ -306,7 +306,7 @@ class Routines:
     def procedure(
         self, node: dict[str, Any], types: Sequence[int] = (), text: str = "", variables: Variables | None = None
     ) -> Procedure:
-        """What a CALL calls."""
+        """The procedure that a CALL names."""
         environment = self.environment()
         environment.parameter_types, environment.text, environment.variables = list(types), text, variables
         bound = bind_procedure(node, environment)
@@ -382,7 +382,7 @@ class Routines:
 
 
 def _meant(type_oid: int, given: Sequence[tuple[int, int]]) -> int:
-    """What a parameter's type stands for in a call; `given` are the arguments' types beside the declared ones."""
+    """The actual type of a parameter in a call; `given` are the arguments' types beside the declared ones."""
     if type_oid not in polymorphic.TYPES:
         return type_oid
     return polymorphic.enforce([own for own, _ in given], [declared for _, declared in given], type_oid)[1]

@@ -25,7 +25,7 @@ Convert: TypeAlias = Callable[[Any, EvalContext], Any]
 
 
 class Given:
-    """What an expression over parameters is evaluated with."""
+    """The evaluation context of an expression over parameters."""
 
     __slots__ = ("eval", "outer", "params")
 

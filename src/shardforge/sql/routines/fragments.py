@@ -57,7 +57,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """What a statement gave. `count`: how many rows it returned or changed."""
+    """The result of a statement. `count`: how many rows it returned or changed."""
 
     columns: tuple[OutputColumn, ...]
     rows: list[Any]

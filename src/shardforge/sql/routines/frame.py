@@ -28,12 +28,12 @@ class Compiled:
     """Type of the result; of each row when it returns a set."""
     returns_set: bool
     fields: Fields = ()
-    """Of the rows that it returns; empty when it returns single values, or rows of any kind."""
+    """The fields of the rows that it returns; empty when it returns single values, or rows of any kind."""
     outputs: tuple[int, ...] = ()
     """Slots of OUT parameters."""
     block: Block | None = None
     statements: list[Fragment] = field(default_factory=list)
-    """Of a body in SQL."""
+    """The statements of a body in SQL."""
     fragments: list[Fragment] = field(default_factory=list)
     """All SQL in a body in PL/pgSQL."""
     condition: Fragment | None = None

@@ -1,4 +1,4 @@
-"""What a running body asks of its session."""
+"""The interface of a session to a running body."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Host(Protocol):
     def in_block(self) -> bool: ...
     def context(self) -> ExecContext: ...
     def where(self) -> tuple[object, ...]:
-        """What the meaning of a text depends on."""
+        """The state that the meaning of a text depends on."""
         ...
 
     def transaction(self) -> Transaction: ...

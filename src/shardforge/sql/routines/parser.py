@@ -53,7 +53,7 @@ class Parser(Reader):
             "rollback": self._end_transaction,
         }
         self.preferred = ""
-        """What `#variable_conflict` says, as `bind.environment.Variables` has it."""
+        """The value of `#variable_conflict`, as `bind.environment.Variables` has it."""
         self.returns: list[syntax.Return] = []
         self._labels: list[tuple[str, bool]] = []
         """(label, whether of a loop) of what is around, outermost first."""

@@ -65,7 +65,7 @@ class Interpreter:
         self._known: set[str] = set()
 
     async def call(self, frame: Frame) -> Any:
-        """What a function returns, as Python has it. Raises: 38000 for an exception."""
+        """A function's result as a Python value. Raises: 38000 for an exception."""
         if not self._enabled:
             raise switched_off()
         body = frame.body
@@ -152,7 +152,7 @@ def _nested(elements: list[Any], dims: Sequence[int]) -> list[Any]:
 
 
 def from_python(value: Any, type_oid: int, context: EvalContext) -> Any:
-    """What a function returned, as a value of a type. Raises what the type's input function raises."""
+    """A function's result, as a value of a type. Raises what the type's input function raises."""
     if value is None or (isinstance(value, bytes) and type_oid == oids.BYTEA):
         return value
     if type_oid == oids.BOOL and not isinstance(value, str):

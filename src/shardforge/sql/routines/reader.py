@@ -202,7 +202,7 @@ class Reader:
         return made
 
     def dynamic(self, end: str) -> Dynamic:
-        """What follows EXECUTE where it gives rows: a text, and USING."""
+        """Read the clause after an EXECUTE that gives rows: a text, and USING."""
         text = self.sql("using", end)
         using = []
         while not self.before.is_word(end) and not self.before.is_sign(end):
@@ -226,7 +226,7 @@ class Reader:
             raise QueryError(f'variable "{self.variables[slot].name}" is declared CONSTANT', "22005")
 
     def assignment_target(self) -> Target | None:
-        """What stands before := or =, if that is what comes; else nothing is read."""
+        """Read the target before := or =, if one comes next; else read nothing."""
         if not self.token.is_name and self.token.kind != "parameter":
             return None
         start = self.at
@@ -280,7 +280,7 @@ class Reader:
         return len(self.variables) - 1
 
     def declarations(self) -> list[int]:
-        """What follows DECLARE: the slots in order."""
+        """Read the declarations after DECLARE, and return their slots in order."""
         slots = []
         while not self.token.is_word("begin", "declare"):
             if self.token.is_sign("<<"):

@@ -1,4 +1,4 @@
-"""What each statement of PL/pgSQL does.
+"""The execution of each statement of PL/pgSQL.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c.
 """
@@ -29,7 +29,7 @@ from shardforge.sql.types.values import Array, Record
 PART: Final = "\0part"
 """The name of a block's savepoint, which no statement can write."""
 _NOT_OTHERS: Final = ("57014", "P0004")
-"""What WHEN OTHERS leaves alone: a cancelled statement and a failed assertion."""
+"""The errors that WHEN OTHERS does not catch: a cancelled statement and a failed assertion."""
 _CHANGES: Final = ("insert", "update", "delete", "merge")
 
 
@@ -161,7 +161,7 @@ def _goes_on(signal: Signal, label: str) -> bool:
 
 
 def _after(signal: Signal, label: str) -> Signal:
-    """What a loop that ends so tells those around it."""
+    """The signal that a loop ended by `signal` passes to the enclosing statements."""
     return None if isinstance(signal, Leave) and not signal.again and signal.label in ("", label) else signal
 
 
@@ -309,7 +309,7 @@ async def _return(frame: Frame, statement: syntax.Return) -> Signal:
 
 
 def output_row(frame: Frame) -> Any:
-    """What the OUT parameters hold: a row, or the only value."""
+    """The values of the OUT parameters: a row, or the only value."""
     values = [frame.values[slot] for slot in frame.body.outputs]
     return _typed(frame, values) if frame.body.fields else values[0]
 

@@ -28,7 +28,7 @@ class Fragment:
 
 @dataclass(slots=True, eq=False)
 class Target:
-    """What is assigned to: a variable, perhaps a field of it, perhaps elements of that array."""
+    """The target of an assignment: a variable, perhaps a field of it, perhaps elements of that array."""
 
     slot: int
     fields: tuple[str, ...] = ()
@@ -88,7 +88,7 @@ class Case(Statement):
     whens: list[tuple[Fragment, Body]]
     otherwise: Body | None
     slot: int = -1
-    """Of the variable that holds `value`, which the tests name."""
+    """The slot of the variable that holds `value`, which the tests name."""
 
 
 @dataclass(slots=True, eq=False)
@@ -263,4 +263,4 @@ class Block(Statement):
     body: Body
     handlers: list[Handler] = field(default_factory=list)
     state_slot: int = -1
-    """Of SQLSTATE, with SQLERRM right after it."""
+    """The slot of SQLSTATE, with SQLERRM right after it."""

@@ -80,7 +80,7 @@ def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
 
 
 def result_of(frame: Frame, trigger: Trigger, event: Event, value: Any) -> Record | None:
-    """What a function returns, as the row that goes on. Raises: 42804."""
+    """A trigger function's result, as the row that goes on. Raises: 42804."""
     if not trigger.row or trigger.timing == "a" or value is None:
         return None
     if not isinstance(value, Record):

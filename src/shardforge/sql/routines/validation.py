@@ -1,4 +1,4 @@
-"""What CREATE FUNCTION finds wrong with a body before anybody calls it.
+"""The checks that CREATE FUNCTION makes on a body before its first call.
 
 A body in PL/pgSQL is parsed, with the SQL in it, but tables may be missing still. A body in SQL must be right in all.
 Source: PostgreSQL 15, plpgsql_validator, check_sql_expr (pl_gram.y), fmgr_sql_validator and check_sql_fn_retval.

@@ -92,7 +92,7 @@ def row_fields(catalog: CatalogSnapshot, type_oid: int) -> Fields | None:
 
 
 class Meaning:
-    """What the names at one place of a body mean to the binder, with the fields that records have now."""
+    """The binder's view of the names at one place of a body, with the fields that records have now."""
 
     def __init__(
         self,

@@ -36,7 +36,7 @@ from shardforge.sql.types.registry import output_function
 from shardforge.txn.coordinator import Transaction
 
 ROWS_A_TURN: Final = 100
-"""What is done with them takes some milliseconds, in which nobody else runs."""
+"""The rows of one batch, which takes some milliseconds without yielding."""
 
 Row = tuple[Any, ...]
 Evaluate = Callable[[Row], Any]

@@ -114,7 +114,7 @@ async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]
 
 
 async def _together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-    """What each returns. When one fails, the others are given up."""
+    """The results of all coroutines. When one fails, the others are given up."""
     running = [asyncio.create_task(one) for one in work]
     try:
         return await asyncio.gather(*running)

@@ -1,4 +1,4 @@
-"""What others commit to a table while its rows are copied, applied to the copy.
+"""The concurrent commits to a table while its rows are copied, applied to the copy.
 
 A change takes out what is stored of the row as it was, and stores it as it is. Several changes of one row count as one.
 What was stored is read there and not computed again: a volatile default had another value then.
@@ -89,7 +89,7 @@ async def _exchange(
 
 
 async def _stored(ddl: Ddl, reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
-    """What is stored of these rows, entries too."""
+    """The stored pairs of these rows, index entries too."""
     stored: dict[bytes, bytes] = {}
     keys = [await conversion.key(source) for source in old]
     for key, value in zip(keys, await _read(ddl, reading, keys), strict=True):
@@ -107,7 +107,7 @@ async def _to_store(
     new: Iterable[Row],
     gone: dict[bytes, bytes],
 ) -> dict[bytes, bytes]:
-    """What is to be stored of these rows once what is gone is out. Raises: 23505."""
+    """The pairs to store for these rows once the obsolete ones are removed. Raises: 23505."""
     come: dict[bytes, bytes] = {}
     doubtful: dict[bytes, tuple[Pair, Row]] = {}
     for source in new:

@@ -30,7 +30,7 @@ from shardforge.txn.coordinator import Transaction
 
 
 class Pair(NamedTuple):
-    """What is stored of a row: itself under its key, and its key under each of its entries."""
+    """A stored pair of a row: itself under its key, and its key under each of its entries."""
 
     key: bytes
     value: bytes
@@ -41,7 +41,7 @@ class Pair(NamedTuple):
 
 
 class Conversion:
-    """What becomes of the rows of `old` in `new`."""
+    """The conversion of the rows of `old` to those of `new`."""
 
     def __init__(self, ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None]) -> None:
         """`columns` gives each column of the new layout from an old row; None: a fresh row number."""
@@ -88,7 +88,7 @@ class Conversion:
         return self._ddl.ctx.as_owner(self.new) if self._runs_owners_code else nullcontext()
 
     def pairs(self, row: Row) -> list[Pair]:
-        """What is stored of a new row."""
+        """The stored pairs of a new row."""
         rows = self.rows
         key = rows.row_key(row)
         pairs = [Pair(key, rows.encode(row), rows.table.indexes[0].unique, None)]

@@ -103,7 +103,7 @@ class BulkWriter:
         await transact(self._ddl.store.coordinator, write)
 
     async def finish(self) -> None:
-        """What has been added and changed is there once the DDL commits: the marker goes with that."""
+        """Write the remaining changes. They take effect when the DDL commits, which removes the marker."""
         if not self._marker_key:
             await self._write(self._ddl.transaction)
             return

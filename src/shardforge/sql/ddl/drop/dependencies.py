@@ -1,4 +1,4 @@
-"""What depends on an object, and what becomes of it: the plan of a DROP.
+"""The dependents of an object, and their fate: the plan of a DROP.
 
 A plan starts from the objects named; `expand` follows dependencies to everything else that would break. What goes
 silently with its owner (indexes, owned sequences, constraints over a dropped column) is not reported; the rest is the
@@ -239,7 +239,7 @@ class Dependents:
             self._plan.reports.append((describe(self._ddl, found), because))
 
     def _of_object(self, found: NamedObject) -> None:
-        """What uses a configuration or dictionary of text search."""
+        """Follow the dependents of a configuration or dictionary of text search."""
         if found.id in self._followed:
             return
         self._followed.add(found.id)
@@ -283,7 +283,7 @@ class Dependents:
                 self._of_object(found)
 
     def _of_extension(self, extension: Extension) -> None:
-        """What uses a type, function or dictionary of an extension."""
+        """Follow the dependents of a type, function or dictionary of an extension."""
         for function in filter(None, [trigger_function(extension.name)]):  # it has the extension's name
             self._of_routine(function)
         for other in self._catalog.extensions:

@@ -1,4 +1,4 @@
-"""What a DROP removes, and what it says of that.
+"""The objects that a DROP removes, and its messages about them.
 
 Source: PostgreSQL 15, src/backend/catalog/dependency.c (reportDependentObjects).
 """
@@ -29,7 +29,7 @@ from shardforge.sql.ddl.context import Ddl
 
 @dataclass(slots=True)
 class DropPlan:
-    """What a DROP removes; `reports` are (object, what it depends on) of everything not named and not silent."""
+    """The objects that a DROP removes; `reports` are (object, its dependency) for those not named and not silent."""
 
     relations: dict[int, StoredRelation] = field(default_factory=dict)
     schemas: dict[int, Schema] = field(default_factory=dict)
@@ -47,7 +47,7 @@ class DropPlan:
     policies: dict[int, tuple[Table, Policy]] = field(default_factory=dict)
     rules: dict[int, tuple[Table | View, Rule]] = field(default_factory=dict)
     indexes: dict[int, tuple[Table, Index]] = field(default_factory=dict)
-    """Of tables that stay."""
+    """The dropped indexes of tables that stay."""
 
     def add_partitions(self, catalog: CatalogSnapshot) -> None:
         """Add those of its tables, at every level: they may refer to others of its tables."""

@@ -131,7 +131,7 @@ def _by(named: Callable[[T], Iterable[int]], items: Iterable[T]) -> dict[int, li
 
 
 def _of_tables(relation: StoredRelation) -> set[int]:
-    """What every DROP TABLE asks about: the owner of a sequence, row types, and the relations in defaults."""
+    """The references that every DROP TABLE needs: the owner of a sequence, row types, and the relations in defaults."""
     if isinstance(relation, Sequence):
         return set((relation.owned_by or ())[:1])
     defaults = (relations_named(column.default) for column in relation.columns if column.default)

@@ -35,9 +35,9 @@ from shardforge.sql.types.registry import format_type
 
 _METHODS: Final = ("btree", "hash", "gin", "gist", "spgist", "brin")
 _SINGLE: Final = ("hash", "spgist", *NEAREST)
-"""Those whose indexes have one column."""
+"""The access methods whose indexes have one column."""
 _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
-"""Those whose indexes are kept in the order of their columns, unless GIN's classes fit."""
+"""The access methods whose indexes are kept in the order of their columns, unless GIN's classes fit."""
 
 
 async def create_index(ddl: Ddl, node: Node) -> str:

@@ -41,7 +41,7 @@ _OPTIONS: Final = ("concurrently", "verbose", "tablespace")
 
 
 class Plan(NamedTuple):
-    """What a REINDEX has to do."""
+    """The work of one REINDEX."""
 
     rebuilds: list[IndexId]
     apart: str
@@ -102,7 +102,7 @@ def _options(node: Node) -> set[str]:
 
 
 def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
-    """Those of a schema or of the database that the user may treat so."""
+    """The tables of a schema or of the database that the user may reindex."""
     database, access = ddl.catalog.database, ddl.ctx.access
     if node["kind"] == "REINDEX_OBJECT_SCHEMA":
         schema = ddl.catalog.schema_for_lookup(node["name"], ddl.search_path)

@@ -160,7 +160,7 @@ async def set_target(ddl: Ddl, node: Node) -> str:
 
 
 def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator[ExtendedStatistics]:
-    """Those of some tables, in the order in which they were made."""
+    """The extended statistics of some tables, in the order in which they were made."""
     for found in sorted(catalog.objects, key=lambda known: known.id):
         if isinstance(found, ExtendedStatistics) and found.table in tables:
             yield found

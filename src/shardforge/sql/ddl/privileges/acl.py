@@ -18,7 +18,7 @@ Grants = tuple[Grant, ...]
 
 
 class Change(NamedTuple):
-    """What a GRANT or REVOKE says."""
+    """The change that a GRANT or REVOKE asks for."""
 
     grantees: Sequence[int]
     adds: bool

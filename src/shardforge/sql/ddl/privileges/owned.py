@@ -1,4 +1,4 @@
-"""What roles own and were granted: REASSIGN OWNED, DROP OWNED, and ALTER DEFAULT PRIVILEGES for what they will own.
+"""The objects and grants of roles: REASSIGN OWNED, DROP OWNED, and ALTER DEFAULT PRIVILEGES for future objects.
 
 Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefaultPrivilegesStmt).
 """
@@ -60,7 +60,7 @@ def _has_rights(found: Securable | Extension | NamedObject, role: int) -> bool:
 
 
 async def dependents(ddl: Ddl, role: Role) -> list[str]:
-    """What keeps a role from being dropped, as PostgreSQL tells it."""
+    """The dependents that keep a role from being dropped, as PostgreSQL tells it."""
     found = []
     for database in ddl.store.databases():
         here = database.id == ddl.database_id

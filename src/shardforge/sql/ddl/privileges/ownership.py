@@ -1,4 +1,4 @@
-"""Who may create, change and drop what, and the rights that a new object begins with.
+"""The rights to create, change and drop objects, and the rights that a new object begins with.
 
 Every change of a descriptor passes `check`. Statements with rules of their own (GRANT, DROP, TRUNCATE, CREATE TRIGGER)
 check what they name first, and write with `Ddl.permitted`.

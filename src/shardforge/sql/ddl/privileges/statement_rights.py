@@ -1,4 +1,4 @@
-"""What a statement needs of the relations that it names, checked before it locks or rewrites anything.
+"""The rights that a statement needs on the relations that it names, checked before it locks or rewrites anything.
 
 Source: PostgreSQL 15, src/backend/commands/{tablecmds,vacuum,trigger}.c.
 """

@@ -28,7 +28,7 @@ _WITHOUT_EFFECT: Final = frozenset(
     "finalfunc_modify combinefunc serialfunc deserialfunc msspace mfinalfunc mfinalfunc_extra"
     " mfinalfunc_modify minitcond sortop sspace".split()
 )
-"""What makes an aggregate faster in PostgreSQL."""
+"""The options that only make an aggregate faster in PostgreSQL."""
 _KNOWN: Final = frozenset(
     "sfunc stype initcond finalfunc finalfunc_extra parallel basetype msfunc minvfunc mstype".split()
 )

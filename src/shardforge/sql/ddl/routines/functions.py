@@ -310,7 +310,7 @@ def _same(ddl: Ddl, routine: Routine) -> Routine | None:
 
 
 def _check_replacement(old: Routine, new: Routine) -> None:
-    """What CREATE OR REPLACE may not change. Raises: 42P13, 42809."""
+    """Refuse the changes that CREATE OR REPLACE may not make. Raises: 42P13, 42809."""
     if old.kind != new.kind:
         word = {"f": "a function", "p": "a procedure", "a": "an aggregate function"}[old.kind]
         raise QueryError("cannot change routine kind", "42809", detail=f'"{old.name}" is {word}.')

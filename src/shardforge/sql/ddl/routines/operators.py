@@ -29,7 +29,7 @@ from shardforge.sql.types.registry import format_type
 _HINTS: Final = frozenset(
     {"commutator", "negator", "restrict", "join", "hashes", "merges", "sort1", "sort2", "ltcmp", "gtcmp"}
 )
-"""What only helps the planner of PostgreSQL."""
+"""The options that only help the planner of PostgreSQL."""
 _OTHERS: Final = {
     "OBJECT_AGGREGATE": create_aggregate,
     "OBJECT_COLLATION": create_collation,
@@ -87,7 +87,7 @@ def _operand(ddl: Ddl, node: Node) -> int:
 
 
 def carrier(ddl: Ddl, oid: int) -> Routine:
-    """What is stored of one of PostgreSQL's own functions, to keep the operators and casts that call it."""
+    """The stored descriptor of one of PostgreSQL's own functions, to keep the operators and casts that call it."""
     row, known = pgdata.proc_by_oid(oid), ddl.catalog.routines.stored(oid)
     assert row is not None, "it is one of theirs"
     parameters = tuple(Parameter("", kind) for kind in row.proargtypes)

@@ -1,4 +1,4 @@
-"""What the body of a routine uses that SQL's standard has it written in: RETURN, or BEGIN ATOMIC.
+"""The dependencies of a routine with an SQL-standard body: RETURN, or BEGIN ATOMIC.
 
 Such a body keeps what it names from being dropped. Any other body is a text that is read when it runs.
 Source: PostgreSQL 15, src/backend/catalog/pg_proc.c (recordDependencyOnExpr for prosqlbody).

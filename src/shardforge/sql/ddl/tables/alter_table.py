@@ -105,7 +105,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
 _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
-"""What may write the rows again, and then admits writers. Each locks the table exclusively by itself otherwise."""
+"""The commands that may rewrite rows, and then admit writers. Otherwise each locks the table exclusively itself."""
 
 
 async def alter_table(ddl: Ddl, node: Node) -> str:

@@ -117,7 +117,7 @@ def _refuse(node: Node) -> None:
 
 
 def _on_commit(schema: Schema, option: str | None) -> str:
-    """What becomes of a temporary table when a transaction commits. Raises: 42P16 for another table."""
+    """The ON COMMIT action of a temporary table. Raises: 42P16 for another table."""
     if option not in (None, "ONCOMMIT_NOOP") and not schema.temporary_session:
         raise QueryError("ON COMMIT can only be used on temporary tables", "42P16")
     return {"ONCOMMIT_DROP": "drop", "ONCOMMIT_DELETE_ROWS": "delete"}.get(option or "", "")

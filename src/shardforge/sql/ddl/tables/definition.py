@@ -1,4 +1,4 @@
-"""What CREATE TABLE and ALTER TABLE ADD COLUMN ask for: column and constraint clauses, collected from parse nodes.
+"""The column and constraint clauses of CREATE TABLE and ALTER TABLE ADD COLUMN, collected from parse nodes.
 
 Nothing is resolved against the catalog here except types. Column constraints become table constraints over one
 column, as PostgreSQL does. Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformColumnDefinition).
@@ -172,7 +172,7 @@ def read_column_options(node: Node, table: str, into: Definition, owners: str) -
 
 
 def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
-    """What is kept of the collation of a COLLATE clause, '' for the default one. Raises: 42704."""
+    """The stored name of the collation of a COLLATE clause, '' for the default one. Raises: 42704."""
     if not collatable(type_oid):
         raise QueryError(
             f"collations are not supported by type {format_type(type_oid)}", "42804", position=position_of(node)
@@ -186,7 +186,7 @@ def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
 
 
 def sort_keys_of(collation: str) -> str:
-    """What an index column of a collation has as its `sort_keys`."""
+    """The `sort_keys` of an index column with this collation."""
     return index_keys(locale_of(collation) or "") if is_nondeterministic(collation) else ""
 
 

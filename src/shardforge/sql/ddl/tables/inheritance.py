@@ -25,7 +25,7 @@ from shardforge.sql.types.registry import format_type
 
 @dataclass(slots=True)
 class Heritage:
-    """What a new table has from its parents, by name."""
+    """The definitions that a new table inherits from its parents, by name."""
 
     parents: list[Table]
     columns: dict[str, Descent] = field(default_factory=dict)

@@ -48,7 +48,7 @@ _PASSED: Final = frozenset(
 
 
 def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[Node]:
-    """What partitions have to do too, after the table has done it."""
+    """The commands to run on the partitions after they have run on the table."""
     found = []
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
     kept = {column.name for column in build.visible_columns(before)} - dropped

@@ -53,7 +53,7 @@ INT8 = 20
 
 @dataclass(slots=True)
 class Extras:
-    """What a table's change brings along."""
+    """The other objects that change along with a table."""
 
     sequences: list[Sequence] = field(default_factory=list)
     targets: dict[int, Table] = field(default_factory=dict)
@@ -210,7 +210,7 @@ async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, colum
 
 
 def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:
-    """What SEQUENCE NAME says among the options of an identity column, as dumps of a renamed table have it.
+    """The SEQUENCE NAME among the options of an identity column, as dumps of a renamed table have it.
 
     Raises: 42601 it is there twice, 42P01 another schema than the table's, 42P07 the name is taken.
     """

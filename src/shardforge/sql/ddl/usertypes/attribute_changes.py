@@ -1,4 +1,4 @@
-"""What follows from new fields of a row type that is in use: a composite type, or that of a table or view.
+"""The consequences of new fields of a row type that is in use: a composite type, or that of a table or view.
 
 A stored value says which fields it has. So the tables with such values are written again, under their exclusive locks.
 Their defaults, checks and index expressions are kept as text, and get the new fields too.
@@ -151,7 +151,7 @@ def _with_default(ddl: Ddl, column: Column, attributes: _Attributes) -> Column:
 
 
 def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]) -> Iterator[str]:
-    """What is kept as text that may make or read values of these types, and is not written again."""
+    """The definitions stored as text that may make or read values of these types, and are not rewritten."""
     columns = {(table.id, column.id) for table in tables for column in _columns(table, using)}
 
     def uses(query: View | Rule) -> bool:

@@ -123,7 +123,7 @@ async def altered_type(ddl: Ddl, names: Sequence[str], kind: type[Kind] | None =
 
 
 def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> UserType | None:
-    """What a TypeName of DROP TYPE or DOMAIN means; None and a notice when there is none and it may.
+    """The type of DROP TYPE or DROP DOMAIN; None and a notice if it is missing and `missing_ok`.
 
     Raises: 42704, 42809, 2BP01.
     """

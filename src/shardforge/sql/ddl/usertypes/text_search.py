@@ -21,7 +21,7 @@ from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
 
 _TOKENS: Final = {alias: number for number, alias, _ in TOKENS}
 FILE_BYTES_MAX: Final = 4 << 20
-"""Of a file for a dictionary: it is a part of the catalog."""
+"""The largest size of a file for a dictionary: it is a part of the catalog."""
 _NOT_HERE: Final = ("ispell", "thesaurus")
 """Templates that PostgreSQL has besides."""
 
@@ -162,7 +162,7 @@ async def create_dictionary(ddl: Ddl, node: Node) -> str:
 
 
 async def _files(ddl: Ddl, options: Options) -> Files:
-    """What the node has of the files that options name. The catalog keeps it, so that all nodes have the same."""
+    """This node's files that the options name. The catalog keeps them, so that all nodes have the same."""
     folder, workers = ddl.ctx.search_files, ddl.ctx.workers
     names = file_names(options)
     if folder is None or not names:

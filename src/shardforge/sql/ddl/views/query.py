@@ -342,7 +342,7 @@ class NameResolver:
 
 
 def _visible_names(node: Any) -> Iterator[str]:
-    """What the relations in FROM are called, at every level of a query."""
+    """The names of the relations in FROM, at every level of a query."""
     if isinstance(node, list):
         for item in node:
             yield from _visible_names(item)

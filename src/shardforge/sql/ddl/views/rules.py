@@ -143,7 +143,7 @@ class _Learned(NamedTuple):
         return node if kind in ("InsertStmt", "UpdateStmt", "DeleteStmt") else None
 
     def relations(self) -> Iterator[int]:
-        """Those that it names."""
+        """The ids of the relations that it names."""
         yield from (found.id for _, found in self.uses.relations.values())
 
     def columns(self) -> Iterator[tuple[int, int]]:

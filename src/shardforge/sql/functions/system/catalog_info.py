@@ -173,7 +173,7 @@ def pg_get_statisticsobjdef(context: EvalContext, oid: int) -> str | None:
 
 @implements("pg_get_statisticsobjdef_columns", context=True, needs_leader=True)
 def pg_get_statisticsobjdef_columns(context: EvalContext, oid: int) -> str | None:
-    """What extended statistics are over."""
+    """The columns and expressions that extended statistics cover."""
     found = context.catalog.get_statisticsdef(oid)
     return None if found is None else found[1]
 
