@@ -192,7 +192,7 @@ class TableScanOperator(Operator):
         return RemoteFilterMaker(node.table, attnum_of, node.condition, owner)
 
     def remote_filter(self, run: Run, rows_wanted: int | None = None) -> RemoteFilter | None:
-        """What of this execution's rows a remote shard may leave out; `rows_wanted` of the others will be taken."""
+        """The filter that a remote shard may apply in this execution; `rows_wanted` passing rows will be taken."""
         maker, access = self._maker, self.node.access
         if maker is None:
             return None
