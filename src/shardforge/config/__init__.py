@@ -155,7 +155,7 @@ class StorageConfig:
         600,
         values.integer(1, 30 * 86400),
         "an integer from 1 to 2592000",
-        "Old row versions are kept this long. Reads of the past reach no further back.",
+        "Old row versions are kept this long. Stale reads reach no further back.",
     )
     scrub_rate: int = key(
         0,
