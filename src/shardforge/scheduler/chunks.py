@@ -10,6 +10,7 @@ The number of items alone decides which it is. So equal sequences are of one cla
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
 from heapq import merge
@@ -24,6 +25,9 @@ CHUNK: Final = 512
 """So many items go by between two yields."""
 SHORT: Final = 8 * CHUNK
 """A tuple has so many items at most."""
+RUNS_AGED: Final = 100_000 // SHORT
+"""The collector looks through so many sorted runs at once. They are few objects with many items, so it would else
+come to all of them together: 70 ms for a million keys."""
 
 
 @total_ordering
@@ -159,6 +163,8 @@ def in_order(
     runs = []
     while run := sorted(islice(left, SHORT), key=key, reverse=descending):
         runs.append(run)
+        if not len(runs) % RUNS_AGED:
+            gc.collect(1)
         yield_point()
     return _merged(runs, key, descending)
 

@@ -1,14 +1,14 @@
-"""Sorting of many values in portions: one call of `sorted` lets nobody else have a turn."""
+"""Sorting of many values in portions: one call of `sorted` would not yield."""
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, parts
+from shardforge.scheduler.yielding import each, parts, yield_point
 
 AT_ONCE: Final = 10_000
 """Some three milliseconds, for what the interpreter compares fast."""
@@ -19,7 +19,7 @@ SAMPLED: Final = 16
 """Values of the sample for each portion, so that hardly one is much longer than the others."""
 
 
-def order_of(by: Sequence[Any], *, descending: bool = False) -> list[int]:
+def order_of(by: Sequence[Any], *, descending: bool = False) -> Sequence[int]:
     """The places of the values in order, equal ones as they stand.
 
     Many values are first divided among the limits that a sample gives. Those that equal a limit are in order already.
@@ -33,20 +33,19 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> list[int]:
     for value in sample[SAMPLED::SAMPLED]:
         if not limits or limits[-1] != value:
             limits.append(value)
-    divided: list[list[int]] = [Pile() for _ in range(2 * len(limits) + 1)]
+    # Arrays, because the garbage collector takes 60 ms to look through a list of a million scattered numbers.
+    divided = [array("q") for _ in range(2 * len(limits) + 1)]
     for part in parts(range(len(by))):
         for at in part:
             value = by[at]
             place = bisect_left(limits, value)
             equal = place < len(limits) and limits[place] == value
             divided[2 * place + equal].append(at)
-    order: list[int] = Pile()
+    order = array("q")
     for number in range(len(divided))[:: -1 if descending else 1]:
-        portion, divided[number] = divided[number], []
-        if number % 2 == 0:
-            portion.sort(key=by.__getitem__, reverse=descending)
-        for some in sliced.slices(portion, AT_ONCE):  # equal values may be many
-            order += some
+        portion, divided[number] = divided[number], array("q")
+        order.extend(portion if number % 2 else sorted(portion, key=by.__getitem__, reverse=descending))
+        yield_point()
     return order
 
 
