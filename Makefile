@@ -21,7 +21,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults reshaping e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
 	$(RUNS)/bin/shardforge start
@@ -61,7 +61,7 @@ wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Pytho
 	$(BIN)/hatchling build --target wheel
 
 test: lint layers $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores: the longest parts first
-	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes unit e2e reshaping faults types
+	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes unit e2e broken faults types
 
 check: lint types layers
 
@@ -78,11 +78,11 @@ layers: $(READY)
 unit: $(READY) $(TESTED)/.ready  ## T=path runs a part
 	$(PYTEST) -m "not e2e$(if $(QUICK), and not slow)" $(T)
 
-faults: $(READY) $(RUNS)/.ready  ## simulated clusters of the compiled build under every fault
-	nice $(RUNS)/bin/python -m pytest -q tests/sim/test_simulation.py
+faults: $(READY) $(RUNS)/.ready  ## simulated clusters of the compiled build under every fault, and while members and shards change
+	nice $(RUNS)/bin/python -m pytest -q -m "not interpreted" tests/sim
 
-reshaping: $(READY) $(TESTED)/.ready  ## simulated clusters whose members and shards change all the time, and broken builds
-	$(PYTEST) tests/sim --ignore tests/sim/test_simulation.py
+broken: $(READY)  ## simulated clusters with a part replaced, which takes the source: broken builds must be noticed
+	nice $(BIN)/python -m pytest -q -m interpreted tests/sim
 
 e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
 	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/project/test_compiled_build.py

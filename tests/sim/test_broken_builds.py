@@ -157,18 +157,21 @@ async def _versions_only(_participant: Participant, _commit: PendingCommit, _key
     """Take it that a pending commit's intents are versions already."""
 
 
+@pytest.mark.interpreted
 def test_a_short_join_amid_which_others_run_is_noticed() -> None:
     """Only a switch amid a statement shows it: the join reads the newest rows, and so sees half a commit."""
     with patch.object(fewrows, "tried", lambda function, *args: function(*args)):
         assert_noticed(1, workload="twins", faults=())
 
 
+@pytest.mark.interpreted
 def test_intents_that_are_not_read_are_noticed() -> None:
     with patch.object(reads, "committed_by", _versions_only):
         assert_noticed(0, workload="bank", faults=UNSPLIT, streaming=True)
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     workload, faults, broken = MUTANTS[name]
     with broken:

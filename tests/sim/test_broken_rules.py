@@ -194,6 +194,7 @@ BROKEN: dict[str, tuple[int, dict[str, Any], list[Any]]] = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
+@pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     first, how, patches = BROKEN[name]
     with ExitStack() as stack:

@@ -47,6 +47,7 @@ def test_files_are_linked_whole_or_not_at_all_under_any_fault(written: list[int]
     assert written
 
 
+@pytest.mark.interpreted
 def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     seen_at = jobs.seen_at
 
@@ -59,6 +60,7 @@ def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPat
     assert any(run(seed, faults=("move",)).violations for seed in range(521, 523))
 
 
+@pytest.mark.interpreted
 def test_shards_that_other_nodes_lead_link_files_too(monkeypatch: pytest.MonkeyPatch) -> None:
     ordered: list[Ingest] = []
     propose = RemoteReplica.propose

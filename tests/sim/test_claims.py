@@ -44,6 +44,7 @@ def _exiles() -> Iterator[None]:
         yield
 
 
+@pytest.mark.interpreted
 def test_sessions_get_back_what_they_had_at_a_leader_that_crashed() -> None:
     kept: list[bool] = []
 
@@ -100,6 +101,7 @@ BROKEN: dict[str, tuple[int, AbstractContextManager[Any]]] = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
+@pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     first, broken = BROKEN[name]
     with broken:

@@ -52,7 +52,8 @@ async def _cancel_only(supervisor: Supervisor) -> None:
 
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="a group of tasks no longer loses the cancellation")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_supervisor_that_outlives_its_serving_term_is_noticed(seed: int) -> None:
+@pytest.mark.interpreted
+def test_a_supervisor_that_outlives_its_leader_term_is_noticed(seed: int) -> None:
     with patch.object(Supervisor, "stop", _cancel_only):
         violations = report_of(seed).violations
     assert any("did not end: a node does not stop" in what for what in violations), violations

@@ -48,6 +48,7 @@ def _open_and_forget(host: Host, shards: Iterable[ShardDescriptor]) -> None:
     host.lost.clear()
 
 
+@pytest.mark.interpreted
 def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed() -> None:
     with patch.object(Host, "open", _open_and_forget):
         for seed in range(40):
@@ -72,6 +73,7 @@ def _open_as_it_is(files: MemoryFiles) -> tuple[Engine, ShardLog]:
 _open_files = MemoryFiles.open
 
 
+@pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
     with patch.object(MemoryFiles, "open", _open_as_it_is):
         for seed in range(40):
@@ -87,6 +89,7 @@ async def _apply_nothing_again(_repair: Repair, _engine: Engine) -> None:
     """What was only in memory is missing from the engine that takes the damaged one's place."""
 
 
+@pytest.mark.interpreted
 def test_a_build_that_replays_no_log_into_a_renewed_engine_is_noticed() -> None:
     found_by_compactions = {"IN_THE_LOG": 0.0, "FOUND_BY_A_COMPACTION": 1.0, "FOUND_BY_A_START": 0.0}
     with patch.multiple(faults, **found_by_compactions):
@@ -105,6 +108,7 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
         return None
 
 
+@pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done):
         for seed in range(40):

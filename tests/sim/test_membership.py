@@ -7,6 +7,7 @@ replicas went is as good as a new one, and harder: it may still hold what it hel
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Iterator
 from unittest.mock import patch
 
@@ -22,7 +23,7 @@ from shardforge.sim.workloads.basic import WORKLOADS
 
 MINUTES = 0.25
 FIRST_SEED = 26
-SEEDS = 20
+SEEDS = int(os.environ.get("SIM_SEEDS", "100")) // 4
 """Among them 40: a leader whose transfer came to nothing had no lease any more, and nobody served."""
 PATIENCE_SECONDS = 3.0
 

@@ -93,6 +93,7 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[An
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
 def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
     workload, first, faults, patches = MUTANTS[name]
     with ExitStack() as stack:

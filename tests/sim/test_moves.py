@@ -42,6 +42,7 @@ def test_a_shard_moves_under_every_fault() -> None:
     assert any(report.moves for report in reports), reports
 
 
+@pytest.mark.interpreted
 def test_shards_that_are_asked_much_on_another_node_are_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "SHARD_LOAD_MAX", 4)
     monkeypatch.setattr(load, "SAMPLE_MIN", 12)
@@ -61,6 +62,7 @@ def test_shards_that_are_asked_much_on_another_node_are_split(monkeypatch: pytes
     assert len(cut) >= 2
 
 
+@pytest.mark.interpreted
 def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.MonkeyPatch) -> None:
     """The table's definition changes all the time, and what is read by an index is compared with what is sifted."""
     left_out = 0
@@ -126,6 +128,7 @@ FIRST_SEEDS = {"commands that pass over others": 25}
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     workload, nodes, faults, broken = MUTANTS[name]
     with broken:

@@ -61,6 +61,7 @@ def test_an_observer_catches_up_and_never_votes(first: int) -> None:
         assert not report.violations, report
 
 
+@pytest.mark.interpreted
 def test_losing_an_observer_costs_nothing() -> None:
     async def loss_of_the_last(faults: Faults, _node: SimNode, seconds: float) -> None:
         await faults.crash(faults._nodes[-1], seconds)

@@ -51,6 +51,7 @@ def test_a_recall_does_not_overtake_a_commit_and_no_commit_is_replayed(seed: int
     assert not simulate(seed, minutes=MINUTES, workload="ledger", anywhere=True).violations
 
 
+@pytest.mark.interpreted
 def test_clients_learn_what_became_of_commits_whose_leader_was_lost() -> None:
     told, outcome = set(), CommitOutcomes.outcome
 
@@ -109,6 +110,7 @@ def test_a_commit_with_a_permit_happens_once() -> None:
             assert not simulate(seed, minutes=MINUTES, workload="tickets", faults=("crash",), anywhere=True).violations
 
 
+@pytest.mark.interpreted
 def test_transactions_go_on_at_the_next_leader() -> None:
     replayed, compared = 0, Journal._compared
 
@@ -231,6 +233,7 @@ MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] 
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     first, workload, faults, broken = MUTANTS[name]
     with broken:

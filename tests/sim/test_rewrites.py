@@ -58,6 +58,7 @@ def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
     assert sum(rounds)
 
 
+@pytest.mark.interpreted
 def test_changes_that_are_not_applied_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def nothing(*of: Any) -> None:
         """What a build would do that copies and does not catch up."""

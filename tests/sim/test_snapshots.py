@@ -48,6 +48,7 @@ async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: i
         return  # taken for the whole
 
 
+@pytest.mark.interpreted
 def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)

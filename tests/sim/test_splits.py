@@ -87,6 +87,7 @@ MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
 def test_a_build_that_splits_wrongly_is_noticed(name: str) -> None:
     workload, first, patches = MUTANTS[name]
     with ExitStack() as stack:
