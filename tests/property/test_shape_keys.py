@@ -17,7 +17,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.plan.comparisons import GREATER_EQUAL
-from shardforge.sql.plan.shapes import edge_limits
+from shardforge.sql.plan.paths.shapes import edge_limits
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.cube import cube_of
 from shardforge.sql.types.geometry import box_of

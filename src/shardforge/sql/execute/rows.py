@@ -12,7 +12,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.plan.partitions import MayHold
+from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.types.registry import sort_key
 
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]

@@ -14,7 +14,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan import access, logical, nodes
+from shardforge.sql.plan import logical, nodes
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.comparisons import equal_pairs
 from shardforge.sql.plan.estimate import (
@@ -25,18 +25,19 @@ from shardforge.sql.plan.estimate import (
     selectivity,
 )
 from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
-from shardforge.sql.plan.index_order import direction_of, readable
 from shardforge.sql.plan.logical import ColumnIds, Relation, column_types, columns_of, free_columns
 from shardforge.sql.plan.materialize import keep_independent_parts
-from shardforge.sql.plan.nearest import with_nearest
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Access, Node, Ordering
 from shardforge.sql.plan.ordered_joins import gives, join_in_order
-from shardforge.sql.plan.partitions import first_of_each, is_empty, narrowed, sought_in_partitions
+from shardforge.sql.plan.paths import access
+from shardforge.sql.plan.paths.index_order import direction_of, readable
+from shardforge.sql.plan.paths.nearest import with_nearest
+from shardforge.sql.plan.paths.partitions import first_of_each, is_empty, narrowed, sought_in_partitions
+from shardforge.sql.plan.paths.shapes import keeps_shapes
 from shardforge.sql.plan.postponing import postponed
 from shardforge.sql.plan.rules import apply_rules
-from shardforge.sql.plan.shapes import keeps_shapes
-from shardforge.sql.plan.subqueries import extract_from
+from shardforge.sql.plan.rules.subqueries import extract_from
 
 Wanted = tuple[Ordering, ...]
 

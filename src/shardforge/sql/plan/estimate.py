@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.access import EQUAL_SHARE, RANGE_SHARE, best_path, table_rows
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel
 from shardforge.sql.plan.logical import Apply, Given, Relation
+from shardforge.sql.plan.paths.access import EQUAL_SHARE, RANGE_SHARE, best_path, table_rows
 from shardforge.sql.types.values import Array
 
 FUNCTION_ROWS = 100.0

@@ -12,7 +12,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.shapes import Edge
+from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type

@@ -11,7 +11,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import logical, nodes
 from shardforge.sql.plan.logical import columns_of, defined
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.subqueries import extract_from
+from shardforge.sql.plan.rules.subqueries import extract_from
 
 if TYPE_CHECKING:
     from shardforge.sql.plan.build import Builder

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from shardforge.node import Node
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.parse import parse
-from shardforge.sql.plan.indexed import needed_literals
+from shardforge.sql.plan.paths.indexed import needed_literals
 from tests.asynchronous import given_by
 from tests.inprocess import run, run_text, running_node, session_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.sql.plan.partitions import MayHold
+from shardforge.sql.plan.paths.partitions import MayHold
 
 
 @compiles(MayHold)

@@ -6,7 +6,7 @@ from typing import Any
 
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
-from shardforge.sql.plan.shapes import Edge
+from shardforge.sql.plan.paths.shapes import Edge
 
 
 @compiles(Edge)

@@ -22,7 +22,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node, Statement, Value, kinds, lift, literals
 from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING
 from shardforge.sql.plan.constants import constant_calls
-from shardforge.sql.plan.indexed import needed_literals
+from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.literal_nodes import LiteralNodes
 from shardforge.sql.session.plan_cache.prepared import Prepared

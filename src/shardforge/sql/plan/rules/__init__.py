@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardforge.sql.plan.extremes import read_ends_of_indexes
-from shardforge.sql.plan.joinorder import order_joins
 from shardforge.sql.plan.logical import ColumnIds, Relation
-from shardforge.sql.plan.pushdown import push_down_conditions
-from shardforge.sql.plan.routines import compute_routines_first
-from shardforge.sql.plan.subqueries import extract_subqueries
+from shardforge.sql.plan.rules.extremes import read_ends_of_indexes
+from shardforge.sql.plan.rules.joinorder import order_joins
+from shardforge.sql.plan.rules.pushdown import push_down_conditions
+from shardforge.sql.plan.rules.routines import compute_routines_first
+from shardforge.sql.plan.rules.subqueries import extract_subqueries
 
 Rule = Callable[[Relation, ColumnIds], Relation]
 

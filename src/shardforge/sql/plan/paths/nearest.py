@@ -13,9 +13,9 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.geometry.extents import EXTENTS
 from shardforge.sql.plan import nodes
-from shardforge.sql.plan.index_order import readable
-from shardforge.sql.plan.indexed import numbered, stored
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.index_order import readable
+from shardforge.sql.plan.paths.indexed import numbered, stored
 from shardforge.sql.types import oids
 
 _SMALL: Final = 1000

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.plan.index_order import readable
 from shardforge.sql.plan.logical import ColumnIds, Relation
+from shardforge.sql.plan.paths.index_order import readable
 from shardforge.sql.types import oids
 
 

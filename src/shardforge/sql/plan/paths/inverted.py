@@ -11,9 +11,9 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class
-from shardforge.sql.plan import indexed
 from shardforge.sql.plan.comparisons import EQUAL, same_key, strategy_of, without_relabel
 from shardforge.sql.plan.nodes import Access, Search
+from shardforge.sql.plan.paths import indexed
 
 SHARE: Final = 0.01
 """Of the rows, that a question lets pass."""

@@ -12,15 +12,15 @@ from typing import Any
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.early_limits import limit_before_outer_joins
 from shardforge.sql.plan.estimate import distinct_sizes, estimated_rows, join_share
-from shardforge.sql.plan.late_subqueries import (
+from shardforge.sql.plan.logical import Apply, Relation, columns_of
+from shardforge.sql.plan.rules.early_limits import limit_before_outer_joins
+from shardforge.sql.plan.rules.late_subqueries import (
     Late,
     limit_before_subqueries,
     postpone_subqueries,
     with_late_subqueries,
 )
-from shardforge.sql.plan.logical import Apply, Relation, columns_of
 
 _CHANGES = (tree.Insert, tree.Update, tree.Delete)
 MANY_ROWS = 10_000.0

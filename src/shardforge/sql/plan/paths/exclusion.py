@@ -28,7 +28,7 @@ from shardforge.sql.catalog.partitioning import (
     PartitionMap,
 )
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.access import column_conditions
+from shardforge.sql.plan.paths.access import column_conditions
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.values import Array
 

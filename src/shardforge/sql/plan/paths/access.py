@@ -32,10 +32,10 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.counterpart import counterpart
-from shardforge.sql.plan.indexed import by_number, holds_all, stored
-from shardforge.sql.plan.inverted import SHARE, inverted_access
 from shardforge.sql.plan.nodes import Access, Bound, Match
-from shardforge.sql.plan.shapes import Edge, edge_limits
+from shardforge.sql.plan.paths.indexed import by_number, holds_all, stored
+from shardforge.sql.plan.paths.inverted import SHARE, inverted_access
+from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.types.registry import is_array, type_by_oid
 from shardforge.sql.types.values import Array
 

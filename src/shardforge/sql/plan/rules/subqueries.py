@@ -20,7 +20,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Apply, ColumnIds, Relation, columns_of, free_columns
-from shardforge.sql.plan.unused_subqueries import without_unused_subqueries
+from shardforge.sql.plan.rules.unused_subqueries import without_unused_subqueries
 
 _LAZY = (tree.Case, tree.Coalesce, tree.BoolOp)
 

@@ -15,13 +15,13 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.partitioning import PartitionMap, Test
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
-from shardforge.sql.plan.access import best_path, column_conditions, table_rows
-from shardforge.sql.plan.early_limits import rows_needed
-from shardforge.sql.plan.exclusion import ranges_of
-from shardforge.sql.plan.index_order import readable
 from shardforge.sql.plan.logical import Relation, substitute
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.pushdown import push_down_conditions
+from shardforge.sql.plan.paths.access import best_path, column_conditions, table_rows
+from shardforge.sql.plan.paths.exclusion import ranges_of
+from shardforge.sql.plan.paths.index_order import readable
+from shardforge.sql.plan.rules.early_limits import rows_needed
+from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types.values import Array
 
 

@@ -1,0 +1,1 @@
+"""Access paths: the ways to read one table."""
