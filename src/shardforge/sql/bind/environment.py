@@ -100,6 +100,9 @@ class BindEnvironment:
     kept_literals: set[int] | None = None
     """Set while the parameters are literals taken out of the text: the binder adds those (from 0) that must go back in,
     because their meaning is not that of their type's input function alone."""
+    cell_readers: list[Any] | None = None
+    """Set while the cells of each long VALUES become a parameter. The binder adds each one's reader and value, and
+    None for a list that it binds row by row."""
     keep_conversions: bool = False
     """Whether conversions of constants stay as written, for text that people read, instead of being done now."""
     names: NameUses | None = None

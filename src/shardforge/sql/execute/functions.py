@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.listed_rows import listed_rows
 from shardforge.sql.execute.operators import Batches, Operator
 from shardforge.sql.functions.contrib.tablefunc import table_reader
 from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
@@ -91,6 +92,8 @@ class FunctionScan(Operator):
 
 
 def _source(function: Expression) -> SetFunction:
+    if isinstance(function, tree.ListedRows):
+        return listed_rows(function)
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
         return _given_rows(function.index)
     if isinstance(function, tree.Call) and function.columns:

@@ -1,14 +1,14 @@
-"""Long lists of plain literals, read from the text itself; marks stand in their place while it is parsed. PURE.
+"""Long lists of IN and VALUES, read from the text itself; marks stand in their place while it is parsed. PURE.
 
     WHERE id IN (1, 2, ... 100000)         ->   WHERE id IN (mark)
-    VALUES (1, 'a'), (2, 'b'), ...         ->   VALUES (mark)
+    VALUES (1, 'a'::text), (2, 'b'), ...   ->   VALUES (mark, an example of each form of cells)
 
 Of each literal the parser makes several objects, and all that is done with a statement goes over them. So a list comes
-as one `LiteralRows`, under the name `NAME` in the place of the parser's list. Code that cannot use it asks for `nodes`,
-which are the parser's own.
+as one `Members` or `LongValues`, under the name `NAME` in the place of the parser's list. Code that cannot use it asks
+for the parser's own nodes.
 
-A mark is a column's name. It is taken for the list only where the parser finds such a column alone in an IN or in a
-VALUES: then the text before it was read as the parser reads it, and so is what the mark stands for.
+A mark is a column's name. It is taken for the list only where the parser finds such a column at the beginning of an IN
+or a VALUES: then the text before it was read as the parser reads it, and so is what the mark stands for.
 """
 
 from __future__ import annotations
@@ -19,37 +19,41 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.parse.constants import LITERALS_MAX
+from shardforge.sql.parse.long_values import LongValues, read_values
 
 Node: TypeAlias = dict[str, Any]
 
 NAME: Final = "LiteralRows"
-"""A node of this name holds a `LiteralRows`."""
-ROWS_MIN: Final = LITERALS_MAX
+"""A node of this name holds a `Members` or a `LongValues`."""
+ITEMS_MIN: Final = LITERALS_MAX
 """Shorter lists stay as they are: their statements may have a plan without their literals."""
+CHANGED_ROWS_MIN: Final = 16
+"""The VALUES of a change are long from so many rows on: clients send any number, and each would need its own plan."""
 
+_TEMPLATE_MAX: Final = 10_000
+"""Characters of a marked text whose plan is kept."""
 _LOOKED_AT_ONCE: Final = 1 << 16
 _SPACE: Final = r"[ \t\n\r\f\v]*"
 _NUMBER: Final = r"-?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?"
 _STRING: Final = r"(?:[^'\0\ud800-\udfff]|'')*"
-_WORD: Final = r"(?i:null|true|false|default)"
+_WORD: Final = r"(?i:null|true|false)"
 _ITEM: Final = rf"(?>({_NUMBER})|'({_STRING})'|({_WORD})){_SPACE}"
 _UNNAMED: Final = rf"(?>{_NUMBER}|'{_STRING}'|{_WORD}){_SPACE}"
 _NEXT: Final = rf",{_SPACE}"
-_NEXT_ROW: Final = rf"\){_SPACE},{_SPACE}\({_SPACE}"
 
 _SPACES: Final = " \t\n\r\f\v"
 _OVERLAP: Final = 32
 """Characters of a beginning that may lie across the end of what is looked at."""
 _INT4_MAX: Final = 2**31 - 1
 
-_begins = re.compile(rf"(?<![\w$.\"'])(?:(in)|values){_SPACE}\({_SPACE}", re.IGNORECASE)
+_begins = re.compile(rf"(?<![\w$.\"'])(?:(in){_SPACE}\({_SPACE}|values{_SPACE}\()", re.IGNORECASE)
+_change = re.compile(rf"{_SPACE}(?:/\*[^*]{{0,1000}}\*/{_SPACE})?(?:insert|update|delete)\b", re.IGNORECASE)
 _integers = re.compile(rf"(?>(?:[0-9]{{1,9}}{_SPACE}{_NEXT}){{1,2000}})")
 _some_of_list = re.compile(rf"(?>(?:{_UNNAMED}{_NEXT}){{1,200}})")
-_some_of_rows = re.compile(rf"(?>(?:{_UNNAMED}(?:{_NEXT}|{_NEXT_ROW})){{1,200}})")
 _last = re.compile(rf"{_UNNAMED}(?=\))")
-_items = re.compile(rf"{_ITEM}(\)?)")
+_items = re.compile(_ITEM)
 
 
 class Number(str):
@@ -58,29 +62,23 @@ class Number(str):
     __slots__ = ()
 
 
-class Default:
-    """The word DEFAULT."""
-
-
-DEFAULT: Final = Default()
-Value = int | str | bool | Default | None
+Value = int | str | bool | None
 """`Number` is a number, any other text a string."""
-_WORDS: Final[dict[str, Value]] = {"null": None, "true": True, "false": False, "default": DEFAULT}
+_WORDS: Final[dict[str, Value]] = {"null": None, "true": True, "false": False}
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
-class LiteralRows:
-    """Rows of literals, column by column; the members of an IN are one column."""
+class Members:
+    """The literals of an IN."""
 
-    columns: tuple[list[Value], ...]
-    is_in: bool
+    values: list[Value]
     text: str
     """The statement's text from the first literal to the last."""
     location: int = 0
     """The byte offset of the first literal in the statement."""
 
     def nodes(self) -> list[Node]:
-        """The nodes that the parser would build: the members of an IN, or the lists of VALUES."""
+        """The nodes that the parser would build."""
         found: list[Node] = []
         location, done, plain = self.location, 0, self.text.isascii()
         for match in _items.finditer(self.text):
@@ -90,18 +88,13 @@ class LiteralRows:
             found.append(_node(match, location))
             if not len(found) % 256:
                 yield_point()
-        if self.is_in:
-            return found
-        width = len(self.columns)
-        return [{"List": {"items": found[at : at + width]}} for at in range(0, len(found), width)]
+        return found
 
 
 def _node(literal: re.Match[str], location: int) -> Node:
     number, string, word = literal.group(1, 2, 3)
     if word:
         value = _WORDS[word.lower()]
-        if value is DEFAULT:
-            return {"SetToDefault": {"location": location}}
         if value is None:
             return {"A_Const": {"isnull": True, "location": location}}
         return {"A_Const": {"boolval": {"boolval": True} if value else {}, "location": location}}
@@ -112,28 +105,49 @@ def _node(literal: re.Match[str], location: int) -> Node:
     return {"A_Const": {"fval": {"fval": number}, "location": location}}
 
 
+def _stand_in(mark: str, found: Members | LongValues) -> str:
+    """The text in the place of a list."""
+    return mark if isinstance(found, Members) else ", ".join([mark, *[form.example for form in each(found.forms)]])
+
+
 class Marked(NamedTuple):
     """A text with marks in the places of its long lists."""
 
     text: str
-    lists: Mapping[str, LiteralRows]
-    """The lists of literals, by their marks."""
+    lists: Mapping[str, Members | LongValues]
+    """The lists by their marks, in the order of the text."""
 
-    def restored(self, node: Node, text: str) -> tuple[Node, str] | None:
-        """A statement's tree with its lists, and its whole text; None where a mark is not in the place of a list."""
-        places = sorted((text.index(mark), mark) for mark in self.lists if mark in text)
+    def template(self) -> tuple[Any, ...] | None:
+        """A key that statements share if only the rows of their VALUES differ; None where no plan can be shared."""
+        if len(self.text) > _TEMPLATE_MAX or "$" in self.text or "\0" in self.text:
+            return None
+        text, shapes = self.text.strip(_SPACES).removesuffix(";"), []
+        for mark, found in self.lists.items():
+            if isinstance(found, Members) or found.has_parameters:
+                return None
+            text = text.replace(mark, "\0")
+            shapes.append((found.forms, found.count.bit_length() // 2))  # a plan suits about so many rows
+        return text, *shapes
+
+    def restored(self, node: Node, text: str) -> tuple[Node, str, Marked] | None:
+        """One statement's tree with its lists, its whole text, and itself; None where a mark is misplaced."""
+        places = [
+            (text.index(mark), _stand_in(mark, found), found) for mark, found in self.lists.items() if mark in text
+        ]
         shifts = [
-            (len(text[:place].encode()), len(self.lists[mark].text.encode()) - len(mark)) for place, mark in places
+            (len(text[:place].encode()), len(found.text.encode()) - len(short.encode()))
+            for place, short, found in places
         ]
         restoring = _Restoring(self.lists, shifts)
         whole: Node = restoring.part(node)
-        if restoring.count != len(places):
+        if len(restoring.placed) != len(places):
             return None
         pieces, done = [], 0
-        for place, mark in places:
-            pieces += [text[done:place], self.lists[mark].text]
-            done = place + len(mark)
-        return whole, "".join([*pieces, text[done:]])
+        for place, short, found in places:
+            pieces += [text[done:place], found.text]
+            done = place + len(short)
+        own = {mark: restoring.placed[mark] for mark in self.lists if mark in restoring.placed}
+        return whole, "".join([*pieces, text[done:]]), Marked(text, own)
 
 
 _PLACES: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})
@@ -142,11 +156,11 @@ _PLACES: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})
 class _Restoring:
     """Puts lists into a tree. `shifts`: behind which byte of its text, and by how many, the whole text is longer."""
 
-    def __init__(self, lists: Mapping[str, LiteralRows], shifts: Sequence[tuple[int, int]]) -> None:
+    def __init__(self, lists: Mapping[str, Members | LongValues], shifts: Sequence[tuple[int, int]]) -> None:
         self._lists = lists
         self._shifts = shifts
-        self.count = 0
-        """The number of lists that have been placed."""
+        self.placed: dict[str, Members | LongValues] = {}
+        """The lists that have been put in, with their locations."""
 
     def part(self, value: Any) -> Any:
         """A part of the tree."""
@@ -172,21 +186,32 @@ class _Restoring:
         return location + sum(longer for place, longer in self._shifts if location > place)
 
     def _list(self, items: Any, *, is_in: bool) -> Node | None:
-        """The list whose mark is the only item."""
-        if not items or len(items) != 1 or "ColumnRef" not in items[0]:
+        """The list whose mark is the first item, if the others are its examples."""
+        if not items or "ColumnRef" not in items[0]:
             return None
         reference = items[0]["ColumnRef"]
         name = reference["fields"][0].get("String", {}).get("sval")
         found = self._lists.get(name) if len(reference["fields"]) == 1 else None
-        if found is None or found.is_in is not is_in:
+        location = self._location(reference["location"])
+        if is_in and isinstance(found, Members) and len(items) == 1:
+            self.placed[name] = replace(found, location=location)
+        elif not is_in and isinstance(found, LongValues) and len(items) == 1 + len(found.forms):
+            self.placed[name] = replace(found, location=location, examples=tuple(items[1:]))
+        else:
             return None
-        self.count += 1
-        return {NAME: replace(found, location=self._location(reference["location"]))}
+        return {NAME: self.placed[name]}
+
+
+def is_long_change(text: str) -> bool:
+    """Whether a text begins with a change that may have a long VALUES. It is quick to tell for short statements."""
+    return text.count("(", 0, _LOOKED_AT_ONCE) >= CHANGED_ROWS_MIN and _change.match(text) is not None
 
 
 def marked(text: str) -> Marked | None:
     """The text with marks for its long lists; None where it has none."""
-    found: list[tuple[int, int, LiteralRows]] = []
+    found: list[tuple[int, int, Members | LongValues]] = []
+    rows: Members | LongValues | None
+    least = (CHANGED_ROWS_MIN, 0) if _change.match(text) else (2, ITEMS_MIN)
     at = 0
     while at < len(text):
         begins = _begins.search(text, at, at + _LOOKED_AT_ONCE)
@@ -194,7 +219,7 @@ def marked(text: str) -> Marked | None:
         if begins is None:
             at += _LOOKED_AT_ONCE - _OVERLAP
             continue
-        at, rows = _read(text, begins.end(), is_in=bool(begins[1]))
+        at, rows = _members(text, begins.end()) if begins[1] else read_values(text, begins.end(), *least)
         if rows is not None:
             found.append((begins.end(), at, rows))
     if not found:
@@ -204,46 +229,30 @@ def marked(text: str) -> Marked | None:
     for number, (start, end, rows) in enumerate(found):
         mark = f"{base}{number}_"
         lists[mark] = rows
-        pieces += [text[done:start], mark]
+        pieces += [text[done:start], _stand_in(mark, rows)]
         done = end
     return Marked("".join([*pieces, text[done:]]), lists)
 
 
-def _read(text: str, start: int, *, is_in: bool) -> tuple[int, LiteralRows | None]:
+def _members(text: str, start: int) -> tuple[int, Members | None]:
     """The end of the literals that begin at `start`, and the literals if they are a long list of plain ones."""
     values: list[Value] = []
-    ends: list[str] = []
-    """The bracket that ends a row, if any, after each value."""
     at = start
-    some = _some_of_list if is_in else _some_of_rows
     while True:
         yield_point()
-        if is_in and (integers := _integers.match(text, at)) and integers.end() > at:
+        if (integers := _integers.match(text, at)) and integers.end() > at:
             at = integers.end()
             values += map(int, text[integers.start() : at].rstrip(_SPACES)[:-1].split(","))
-        elif (run := some.match(text, at)) and run.end() > at:
+        elif (run := _some_of_list.match(text, at)) and run.end() > at:
             at = run.end()
-            for number, string, word, end in _items.findall(run[0]):
-                values.append(_value(number, string, word))
-                ends.append(end)
+            values += [_value(*item) for item in _items.findall(run[0])]
         else:
             break
     last = _last.match(text, at)
-    if last is None or len(values) < ROWS_MIN:
+    if last is None or len(values) < ITEMS_MIN:
         return at, None
-    values += [_value(*items[:3]) for items in _items.findall(last[0])]
-    at = last.end()
-    if is_in:
-        return at, None if DEFAULT in values else LiteralRows((values,), True, text[start:at])
-    width = ends.index(")") + 1 if ")" in ends else 0
-    if (
-        not width
-        or len(values) % width
-        or ends.count(")") != len(values) // width - 1
-        or not all(ends[width - 1 :: width])
-    ):
-        return at, None
-    return at, LiteralRows(tuple([values[place::width] for place in range(width)]), False, text[start:at])
+    values += [_value(*item) for item in _items.findall(last[0])]
+    return last.end(), Members(values, text[start : last.end()])
 
 
 def _value(number: str, string: str, word: str) -> Value:

@@ -19,7 +19,8 @@ from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_point
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
-from shardforge.sql.parse.literal_rows import marked
+from shardforge.sql.parse.literal_rows import Marked, is_long_change, marked
+from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types.json import windows
 from shardforge.sql.types.json.long_trees import LongList
 
@@ -48,6 +49,8 @@ class Statement:
     node: Node
     text: str
     offset: int = 0
+    marked: Marked | None = None
+    """The statement without its long lists, where the tree has these as such."""
 
 
 class _LongStatement(Statement):
@@ -167,7 +170,11 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
 
     `with_literal_rows`: long lists of literals may come as such (`literal_rows`), in statements that are to be bound.
     """
-    if with_literal_rows and len(text) > LONG_TEXT and (found_lists := _parse_marked(text)) is not None:
+    if (
+        with_literal_rows
+        and (len(text) > LONG_TEXT or is_long_change(text))
+        and (found_lists := _parse_marked(text)) is not None
+    ):
         return found_lists
     encoded = sliced.encoded(text, "surrogatepass")
     shown = _SHOW_SHARDS.fullmatch(text)
@@ -208,10 +215,17 @@ def _parse_marked(text: str) -> list[Statement] | None:
         whole = short.restored(each.node, each.text) if each.node.keys() <= _WITH_LISTS else None
         if whole is None:
             return None
-        statements.append(Statement(*whole, each.offset + longer))
+        statements.append(Statement(whole[0], whole[1], each.offset + longer, whole[2]))
         longer += len(whole[1]) - len(each.text)
         left -= marks
     return None if left else statements
+
+
+def value_lists(values: LongValues) -> list[Node]:
+    """The parser's own nodes for the rows of a long VALUES, with their locations in the statement."""
+    text = "VALUES(".rjust(values.location) + values.text + ")"
+    lists: list[Node] = _node(_tree(text, sliced.encoded(text, "surrogatepass"))[0])["SelectStmt"]["valuesLists"]
+    return lists
 
 
 def _show_shards(text: str, table: str) -> Statement:

@@ -89,6 +89,8 @@ def estimated_rows(relation: Relation) -> float:
 def _returned(function: Expression) -> float:
     """The rows that a function may return: as many as a constant array has elements."""
     match function:
+        case tree.ListedRows(count=count):
+            return count
         case tree.Call(name="unnest", args=(tree.Const(value=Array(elements=elements)),)):
             return float(len(elements))
     return FUNCTION_ROWS

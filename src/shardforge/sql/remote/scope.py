@@ -79,8 +79,10 @@ def _is_here(part: Any) -> bool:
             return not access.whole and rows <= ROWS_MAX
         case nodes.ValuesScan(lists=lists):
             return len(lists) <= INSERTED_MAX
-        case nodes.FunctionScan(rows=rows):  # of long VALUES it is known how many there are
+        case nodes.FunctionScan(rows=rows):
             return rows <= FUNCTION_ROWS
+        case tree.ListedRows():
+            return False
         case nodes.LockRows(policy=policy):
             return policy != "skip"  # a run that begins again gives locks back, which only the leading node can do
         case nodes.TableChange():

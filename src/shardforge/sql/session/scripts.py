@@ -40,7 +40,7 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
     for statement in parsed:
         yield_point()
         try:
-            known = session.cached(statement.text) if len(parsed) > 1 else None
+            known = session.cached(statement.text) if len(parsed) > 1 and statement.marked is None else None
             own = text if len(parsed) == 1 else statement.text
             prepared = known or prepare_shared(session, own, statement)
         except QueryError as error:

@@ -24,6 +24,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse.literal_rows import is_long_change, marked
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
@@ -33,7 +34,7 @@ from shardforge.sql.session.info.introspection import Introspection
 from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
-from shardforge.sql.session.plan_cache import parameterize
+from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 from shardforge.sql.session.plan_cache.statements import prepare_statement
@@ -93,7 +94,11 @@ class Session(SessionState):
         plans, where = self.instance.plans, self.where()
         found = plans.get((text, tuple(declared_types), where))
         if found is None and not declared_types:
-            found = parameterize.find(plans, text, where, self.settings)
+            short = marked(text) if is_long_change(text) else None
+            if short is None:
+                found = parameterize.find(plans, text, where, self.settings)
+            else:
+                found = values_plans.find(self, text, short)
         if found is not None:
             self.instance.telemetry.plan_cache_hits_total += 1
         return found

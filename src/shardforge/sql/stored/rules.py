@@ -24,7 +24,6 @@ from shardforge.sql.bind.dml.view_columns import (
     sources,
     with_view_defaults,
 )
-from shardforge.sql.bind.expressions.literal_rows import ordinary
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.tables import column_default
 from shardforge.sql.catalog.descriptors import Column, Table, View
@@ -263,7 +262,7 @@ class StatementRows:
         plain = source.keys() <= {"valuesLists", "limitOption", "op"}
         if not plain or "valuesLists" not in source:
             return None
-        return [item["List"]["items"] for item in ordinary(source["valuesLists"])]
+        return [item["List"]["items"] for item in source["valuesLists"]]
 
     def _is_single(self) -> bool:
         lists = self._values()
@@ -436,7 +435,7 @@ def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Nod
         return action
     named = catalog.relation(node["relation"].get("schemaname"), node["relation"]["relname"], path)
     entries = [item["ResTarget"] for item in node["cols"]]
-    rows = [item["List"]["items"] for item in ordinary(inner["valuesLists"])]
+    rows = [item["List"]["items"] for item in inner["valuesLists"]]
     if not isinstance(named, Table | View) or any(len(row) != len(entries) for row in rows):
         return action  # the binder says what is wrong
     known = {column.name for column in shown_columns(named)}

@@ -8,6 +8,7 @@ import pytest
 
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.literal_rows import NAME
+from shardforge.sql.parse.statements import value_lists
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 
@@ -20,7 +21,7 @@ def _whole(value: Any) -> tuple[Any, int]:
     """The tree with the parser's nodes in the places of lists, and how many there were."""
     if isinstance(value, list):
         if value and NAME in value[0]:
-            return value[0][NAME].nodes(), 1
+            return value_lists(value[0][NAME]), 1
         parts = [_whole(item) for item in value]
         return [part for part, _ in parts], sum(count for _, count in parts)
     if not isinstance(value, dict):
@@ -39,7 +40,11 @@ def _whole(value: Any) -> tuple[Any, int]:
         (f"INSERT INTO t (a, b) VALUES {ROWS} RETURNING a;", 1),
         (f"VALUES {ROWS.replace('DEFAULT', '7')} ORDER BY 1", 1),
         (f"SELECT 1; INSERT INTO t VALUES {ROWS}; DELETE FROM t WHERE a IN ({NUMBERS}) AND b = 2; SELECT 2", 2),
-        (f"INSERT INTO t VALUES {ROWS}, (1, now(), 2, 3, 4)", 0),
+        (f"INSERT INTO t VALUES {ROWS}, (1, now(), $2::int, E'a\\'), (', ARRAY[1, (2)])", 1),
+        (f"INSERT INTO t VALUES {ROWS}, (1, 'a'\n'b', 2, 3, 4)", 0),
+        (f"INSERT INTO t VALUES {ROWS}, (1, $$), ($$, 2, 3, 4)", 0),
+        (f"INSERT INTO t VALUES {ROWS}, (1, 2 /* , */, 2, 3, 4)", 0),
+        ("UPDATE t SET a = 'é' FROM (VALUES " + "( 1::int2, 'ö' ), " * 20 + "(-1, 2)) v WHERE 'ü' = a", 1),
         (f"INSERT INTO t VALUES {ROWS}, (1, 2)", 0),
         (f"SELECT 'a IN ({NUMBERS})', \"b IN ({NUMBERS})\" /* c IN ({NUMBERS}) */", 0),
         (f"SELECT a FROM t WHERE b IN ({NUMBERS}) AND c = 'd IN ({NUMBERS})'", 0),

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from dataclasses import replace as replace_fields
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
@@ -29,7 +30,7 @@ from shardforge.sql.bind.dml.set_clause import (
 from shardforge.sql.bind.dml.view_targets import ChangeTarget
 from shardforge.sql.bind.expressions.arrays import bind_row_items
 from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
-from shardforge.sql.bind.expressions.literal_rows import insert_scan, literal_rows, ordinary
+from shardforge.sql.bind.expressions.long_values import inserted_values, ordinary
 from shardforge.sql.bind.missing import missing_column
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
@@ -65,7 +66,8 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.bind.walk import columns_of, conjuncts, field_names, references
 from shardforge.sql.catalog.descriptors import Column, Index, Table
-from shardforge.sql.parse.literal_rows import LiteralRows
+from shardforge.sql.parse.literal_rows import NAME
+from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types import oids
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
@@ -218,10 +220,9 @@ def _bind_source(
         key in select for key in ("sortClause", "limitCount", "limitOffset", "lockingClause", "withClause")
     )
     if "valuesLists" in select and simple:
-        literals = literal_rows(select["valuesLists"])
-        in_parts = any("indirection" in item["ResTarget"] for item in node.get("cols", []))
-        made = None if literals is None or in_parts else _from_literals(scope, literals, node, targets, override)
-        return made or _from_values(scope, table, ordinary(select["valuesLists"]), node, targets, sites, override)
+        lists = select["valuesLists"]
+        made = _from_long_values(scope, table, lists[0][NAME], node, targets, override) if NAME in lists[0] else None
+        return made or _from_values(scope, table, ordinary(scope, lists), node, targets, sites, override)
     return _from_query(scope, table, select, node, targets, sites, override)
 
 
@@ -239,15 +240,15 @@ def _check_width(
         raise scope.shared.error("INSERT has more target columns than expressions", "42601", sites[width])
 
 
-def _from_literals(
-    scope: Scope, literals: LiteralRows, node: Node, targets: list[Column], override: str
+def _from_long_values(
+    scope: Scope, table: Table, values: LongValues, node: Node, targets: list[Column], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]] | None:
-    """Bind many rows of plain literals at once; None where they have to be bound one by one."""
-    width = len(literals.columns)
-    if width > len(targets) or (width < len(targets) and "cols" in node):
+    """Bind many rows at once; None where they have to be bound one by one."""
+    in_parts = any("indirection" in item["ResTarget"] for item in node.get("cols", []))
+    if in_parts or values.width > len(targets) or (values.width < len(targets) and "cols" in node):
         return None
-    made = insert_scan(
-        scope, targets[:width], literals, lambda column, default: _takes_default(scope, column, default, override)
+    made = inserted_values(
+        scope, values, table, targets[: values.width], partial(_takes_default, scope, override=override)
     )
     return None if made is None else (made[0], columns_of(made[0]), made[1])
 

@@ -1,7 +1,7 @@
-"""Long lists of literals (`parse.literal_rows`) as arrays: values from here on, and no expressions.
+"""The members of a long IN (`parse.literal_rows`) as one constant array: values from here on, and no expressions.
 
-A list becomes one constant array, and VALUES become arrays side by side, which a scan reads. Whatever is not plain (a
-literal that its type refuses, a type without arrays) gives None: the literals are then bound one by one.
+Whatever is not plain (a literal that its type refuses, a type without arrays) gives None: the literals are then bound
+one by one.
 """
 
 from __future__ import annotations
@@ -13,18 +13,16 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.casts import ASSIGNMENT, IMPLICIT, REG_TYPES, depends_on_now
-from shardforge.sql.bind.expressions.coercion import Coercion, Pathway, array_type_of, common_type, element_of, pathway
-from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import Call, ColumnId, Const, FunctionScan
-from shardforge.sql.catalog.descriptors import Column
+from shardforge.sql.bind.expressions.casts import IMPLICIT, REG_TYPES, depends_on_now
+from shardforge.sql.bind.expressions.coercion import Pathway, array_type_of, common_type, pathway
+from shardforge.sql.bind.scope import Scope
+from shardforge.sql.bind.tree import Const
 from shardforge.sql.functions.registry import implementation
-from shardforge.sql.parse.literal_rows import NAME, Default, LiteralRows, Number, Value
+from shardforge.sql.parse.literal_rows import Members, Number, Value
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import coercion, input_function, is_row_type
+from shardforge.sql.types.registry import input_function, is_row_type
 from shardforge.sql.types.values import Array
 
-_UNNEST: Final = 2331
 _AT_ONCE: Final = 1000
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 
@@ -35,69 +33,14 @@ class _NotPlainError(Exception):
     """A literal has to be bound by itself."""
 
 
-def literal_rows(nodes: Sequence[Node]) -> LiteralRows | None:
-    """The rows of VALUES, if they came as such."""
-    found: LiteralRows | None = nodes[0].get(NAME)
-    return found
-
-
-def ordinary(nodes: list[Node]) -> list[Node]:
-    """The lists of VALUES as the parser makes them."""
-    rows = literal_rows(nodes)
-    return nodes if rows is None else rows.nodes()
-
-
-def member_array(scope: Scope, left: int, rows: LiteralRows) -> Const | None:
+def member_array(scope: Scope, left: int, members: Members) -> Const | None:
     """The members of an IN with something of type `left` before it, as an array of the common type."""
-    values = rows.columns[0]
+    values = members.values
     types = _types(values)
     common = common_type([left, *types.values()])
     if not isinstance(common, int) or common == oids.RECORD or not array_type_of(common):
         return None
-    return _array(scope, values, types, common, -1, IMPLICIT)
-
-
-def select_scan(scope: Scope, rows: LiteralRows) -> tuple[FunctionScan, list[int]] | None:
-    """VALUES in a query, each column of the common type of its literals: (the scan, the types)."""
-    arrays, chosen = [], []
-    for values in rows.columns:
-        types = _types(values)
-        common = common_type(list(types.values()))
-        array = _array(scope, values, types, common, -1, IMPLICIT) if isinstance(common, int) else None
-        if array is None:
-            return None
-        arrays.append(array)
-        chosen.append(element_of(array.type))
-    return _scan(scope, arrays), chosen
-
-
-def insert_scan(
-    scope: Scope, columns: Sequence[Column], rows: LiteralRows, takes_default: Callable[[Column, bool], bool]
-) -> tuple[FunctionScan, list[Column]] | None:
-    """VALUES for these columns of a table: (the scan, the columns that are given).
-
-    `takes_default`: whether a column has its default whatever is given; the second argument: nothing but DEFAULT is.
-    """
-    arrays, given = [], []
-    for column, values in zip(columns, rows.columns, strict=True):
-        types = _types(values)
-        if takes_default(column, types.keys() == {Default}):
-            continue
-        array = _array(scope, values, types, column.type_oid, column.typmod, ASSIGNMENT)
-        if array is None:
-            return None
-        arrays.append(array)
-        given.append(column)
-    return (_scan(scope, arrays), given) if arrays else None
-
-
-def _scan(scope: Scope, arrays: Sequence[Const]) -> FunctionScan:
-    """The arrays' elements side by side."""
-    calls = tuple(
-        Call(_UNNEST, (array,), element_of(array.type), array.typmod, True, "i", True, "unnest") for array in arrays
-    )
-    columns: tuple[tuple[ColumnId, ...], ...] = tuple((scope.shared.new_column(),) for _ in arrays)
-    return FunctionScan(calls, columns)
+    return _array(scope, values, types, common)
 
 
 def _types(values: Sequence[Value]) -> dict[type, int]:
@@ -117,21 +60,19 @@ def _types(values: Sequence[Value]) -> dict[type, int]:
     return found
 
 
-def _array(
-    scope: Scope, values: Sequence[Value], types: dict[type, int], target: int, typmod: int, context: Coercion
-) -> Const | None:
+def _array(scope: Scope, values: Sequence[Value], types: dict[type, int], target: int) -> Const | None:
     array_type = array_type_of(target)
-    if not array_type or Default in types or scope.shared.env.keep_conversions:
+    if not array_type or scope.shared.env.keep_conversions:
         return None
     made: list[Any] = []
     try:
-        conversions = {kind: _conversion(scope, given, target, typmod, context) for kind, given in types.items()}
+        conversions = {kind: _conversion(scope, given, target) for kind, given in types.items()}
         for start in range(0, len(values), _AT_ONCE):
             made += _converted(values[start : start + _AT_ONCE], conversions)
             yield_point()
     except (DatabaseError, _NotPlainError):
         return None
-    return Const(Array(made), array_type, typmod)
+    return Const(Array(made), array_type)
 
 
 def _converted(values: Sequence[Value], conversions: Mapping[type, Conversion | None]) -> Iterable[Any]:
@@ -144,12 +85,12 @@ def _converted(values: Sequence[Value], conversions: Mapping[type, Conversion | 
     return values if only is None else map(only, values)
 
 
-def _conversion(scope: Scope, source: int, target: int, typmod: int, context: Coercion) -> Conversion | None:
+def _conversion(scope: Scope, source: int, target: int) -> Conversion | None:
     """The conversion of a literal's value to the target type; None if it needs none. Raises: _NotPlainError."""
     steps: list[Conversion] = []
     settings = scope.shared.env.settings
     if source == oids.UNKNOWN:
-        if target in REG_TYPES or is_row_type(target) or (target == oids.INTERVAL and typmod >= 0):
+        if target in REG_TYPES or is_row_type(target):
             raise _NotPlainError
         if target != oids.TEXT:
             steps.append(partial(_read, target, input_function(target, settings)))
@@ -157,10 +98,7 @@ def _conversion(scope: Scope, source: int, target: int, typmod: int, context: Co
         read = input_function(oids.NUMERIC, settings)
         steps.append(lambda value: read(str(value)))
     if source not in (oids.UNKNOWN, target):
-        steps += _cast(pathway(target, source, context))
-    limit = coercion(target, typmod, False) if typmod >= 0 else None
-    if limit is not None:
-        steps.append(limit)
+        steps += _cast(pathway(target, source, IMPLICIT))
     if len(steps) < 2:
         return steps[0] if steps else None
     return partial(reduce, lambda value, step: step(value), steps)

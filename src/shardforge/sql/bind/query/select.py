@@ -19,7 +19,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_specific,
     common_typmod,
 )
-from shardforge.sql.bind.expressions.literal_rows import literal_rows, ordinary, select_scan
+from shardforge.sql.bind.expressions.long_values import ordinary, query_values
 from shardforge.sql.bind.expressions.rows import fields_of
 from shardforge.sql.bind.expressions.windows import define_windows
 from shardforge.sql.bind.query.from_clause import bind_from
@@ -50,6 +50,7 @@ from shardforge.sql.bind.tree import (
     Window,
 )
 from shardforge.sql.bind.walk import columns_of, has_set, nodes, references
+from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.types import oids
 
 ONE_ROW = Values((), ((),))
@@ -262,11 +263,9 @@ def _bind_values(scope: Scope, node: Node) -> Select:
 
 def _value_rows(scope: Scope, lists: list[Node]) -> tuple[Relation, list[tuple[int, int]]]:
     """The rows of VALUES, and (type, typmod) of each column."""
-    literals = literal_rows(lists)
-    scan = None if literals is None else select_scan(scope, literals)
-    if scan is not None:
-        return scan[0], [(type_oid, -1) for type_oid in scan[1]]
-    columns, types, rows = bind_value_lists(scope, ordinary(lists))
+    if NAME in lists[0] and (found := query_values(scope, lists[0][NAME])) is not None:
+        return found
+    columns, types, rows = bind_value_lists(scope, ordinary(scope, lists))
     return Values(tuple(columns), rows), types
 
 

@@ -106,6 +106,23 @@ class Placeholder:
 
 
 @dataclass(frozen=True, slots=True)
+class ListedRows:
+    """The rows of a long VALUES, as the function of a FunctionScan. `cells` gives a `parse.long_values.Cells`.
+
+    Each cell names one of `forms`, an expression over `Placeholder` of the cell's value. Where the form is `indirect`,
+    the cell has the index of the parameter with that value. There are about `count` rows.
+    """
+
+    cells: Const | Param
+    forms: tuple[Expression, ...]
+    indirect: tuple[bool, ...]
+    width: int
+    count: int
+    type: int
+    typmod: int = -1
+
+
+@dataclass(frozen=True, slots=True)
 class LengthCoercion:
     """apply_typmod: varchar(n), numeric(p, s), timestamp(p) ... `explicit` truncates where a store would fail."""
 
@@ -406,6 +423,7 @@ Expression: TypeAlias = (
     | Relabel
     | ArrayCast
     | Placeholder
+    | ListedRows
     | LengthCoercion
     | DomainCast
     | Collated

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from shardforge.scheduler.yielding import LaterFree, free_later
 from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.expressions.long_values import CellReader
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
@@ -48,6 +49,8 @@ class Prepared:
     """Where rules hold for it: the statements that are carried out, perhaps none."""
     later_free: LaterFree | None = None
     """Frees the executable later, where the text is long."""
+    cell_readers: tuple[tuple[int, CellReader], ...] = ()
+    """In a plan that `values_plans` shares: for each constant, the number of a long VALUES and how that is read."""
 
     @property
     def node(self) -> dict[str, Any]:

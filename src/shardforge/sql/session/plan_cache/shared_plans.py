@@ -8,7 +8,7 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.parse import Statement
 from shardforge.sql.session.instance import SHARED_TEXT_MAX
-from shardforge.sql.session.plan_cache import parameterize
+from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
 
@@ -33,7 +33,14 @@ def _shared(session: SessionState, text: str, statement: Statement, declared_typ
         return session.runner.prepare_parsed(statement, declared_types)
     plans, where = session.instance.plans, session.where()
     if not declared_types:
-        prepared = parameterize.prepare(plans, statement, where, session.catalog, session.settings, session.search_path)
+        if statement.marked is None:
+            path = session.search_path
+            prepared = parameterize.prepare(plans, statement, where, session.catalog, session.settings, path)
+        elif known := values_plans.find(session, statement.text, statement.marked):
+            session.instance.telemetry.plan_cache_hits_total += 1
+            return known
+        else:
+            prepared = values_plans.prepare(session, statement, statement.marked)
         if prepared is not None:
             session.instance.telemetry.plan_cache_misses_total += 1
             return prepared

@@ -19,7 +19,7 @@ from shardforge.sql.bind.typenames import type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import compile_plan
-from shardforge.sql.parse import Statement
+from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.session.commands import rules
@@ -94,6 +94,8 @@ def prepare_statement(
     )
     ruled = rules.rules_for(catalog, statement.node, search_path, replica=settings.replica)
     if ruled is not None:
+        if statement.marked is not None:  # rules rewrite the parser's own nodes
+            statement = replace(statement, node=parse(statement.text)[0].node, marked=None)
         return _rewritten(statement, ruled, environment, declared, inside)
     return planned(statement, bind_statement(statement.node, environment), environment, declared)
 

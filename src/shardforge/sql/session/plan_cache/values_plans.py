@@ -1,0 +1,56 @@
+"""Plans shared by statements that differ only in the rows of their long VALUES.
+
+Such a statement is known by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
+takes the cells of each list as one parameter.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.parse import Statement
+from shardforge.sql.parse.literal_rows import Marked
+from shardforge.sql.parse.long_values import LongValues
+from shardforge.sql.session.commands.rules import rules_for
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.statements import is_planned, planned
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.state import SessionState
+
+
+def find(session: SessionState, text: str, marked: Marked) -> Prepared | None:
+    """The statement by the plan of an earlier one, if there is one and it can read these cells."""
+    template = marked.template()
+    known = None if template is None else session.instance.plans.get((template, session.where()))
+    if known is None:
+        return None
+    lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]
+    constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
+    if None in constants:
+        return None
+    return replace(known, statement=Statement(known.node, text), constants=constants)
+
+
+def prepare(session: SessionState, statement: Statement, marked: Marked) -> Prepared | None:
+    """The statement with its cells as parameters, and cached so; None when it cannot be. Raises as binding does."""
+    catalog, settings, path, template = session.catalog, session.settings, session.search_path, marked.template()
+    if template is None or not is_planned(statement.node):
+        return None
+    if rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
+        return None
+    environment = BindEnvironment(
+        catalog=catalog, search_path=path, settings=settings, text=statement.text, cell_readers=[]
+    )
+    bound = bind_statement(statement.node, environment)
+    noted = environment.cell_readers or []
+    constants = tuple([None if found is None else found[1] for found in noted])
+    if None in noted:  # some rows were bound one by one, and are a part of the plan
+        return replace(planned(statement, bound, environment), constants=constants)
+    places = {found.location: place for place, found in enumerate(marked.lists.values())}
+    made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment)
+    made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in noted])
+    session.instance.plans.put((template, session.where()), made)
+    return replace(made, statement=Statement(made.node, statement.text), constants=constants)
