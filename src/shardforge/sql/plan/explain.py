@@ -59,7 +59,7 @@ class _Explainer:
         margin = "      " * depth + "  "
         for detail in self._details(node):
             yield margin + detail
-        below = () if isinstance(node, nodes.NearestScan) else nodes.children(node)
+        below = () if isinstance(node, nodes.NearestScan | nodes.VectorScan) else nodes.children(node)
         for number, child in enumerate(below):
             inner_label = ""
             if isinstance(node, nodes.Apply) and number == 1:
@@ -77,8 +77,10 @@ class _Explainer:
         match node:
             case nodes.TableScan():
                 return self._scan_title(node)
-            case nodes.NearestScan(scan=scan, index=index):
+            case nodes.NearestScan(scan=scan, index=index) | nodes.VectorScan(scan=scan, index=index):
                 return f"Index Scan using {index.name} on {_aliased(scan.table.name, scan.alias)}"
+            case nodes.NearestVectors():
+                return "Nearest Vectors"
             case nodes.VirtualTableScan(relation=relation, alias=alias):
                 return f"Catalog Scan on {_aliased(relation.split('.')[-1], alias)}"
             case nodes.CteScan(label=label):
@@ -139,6 +141,10 @@ class _Explainer:
                 yield f"Order By: {text.of(distance)}"
                 if scan.condition is not None:
                     yield f"Filter: {text.of(scan.condition)}"
+            case nodes.VectorScan(condition=condition, distance=distance):
+                yield f"Order By: {text.of(distance)}"
+                if condition is not None:
+                    yield f"Filter: {text.of(condition)}"
             case nodes.Filter(condition=condition):
                 yield f"Filter: {text.of(condition)}"
             case nodes.HashJoin():

@@ -124,6 +124,40 @@ class NearestScan(Node):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class VectorScan(Node):
+    """The rows of `scan` that the NearestVectors above asks for: those that `index` has proposed, or all.
+
+    `condition` is all that `scan` asks of a row, by its access too. `distance` is what the index orders rows by.
+    """
+
+    scan: TableScan
+    index: Index
+    condition: Expression | None
+    distance: Expression
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NearestVectors(Node):
+    """Rows of the input among which are the first `top` of a sort by the distance of `vector` from `around`.
+
+    `indexed` is the VectorScan in the input, if it has one. The input then runs once for each set of proposed rows.
+    `within` are conditions over the column DISTANCE: once one is false, no row at a greater distance passes.
+    """
+
+    input: Node
+    metric: str
+    vector: Expression
+    around: Expression
+    top: tuple[Expression | None, Expression | None]
+    indexed: VectorScan | None = None
+    within: tuple[Expression, ...] = ()
+
+
+DISTANCE = ColumnId(-1)
+"""See `NearestVectors.within`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualTableScan(Node):
     """Rows of a catalog table; `positions` are its columns'."""
 
@@ -536,7 +570,7 @@ def children(node: Any) -> tuple[Node, ...]:
             return (left, scan)
         case Append(inputs=inputs):
             return inputs
-        case NearestScan(scan=scan):
+        case NearestScan(scan=scan) | VectorScan(scan=scan):
             return (scan,)
         case With(ctes=ctes, body=body):
             plans = [plan for cte in ctes for plan in (cte.plan, cte.step) if plan is not None]
