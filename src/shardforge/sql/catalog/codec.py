@@ -6,6 +6,7 @@
     s login key                                          what hides which roles exist (`passwords`)
     s advisory record                                    which advisory locks can be claimed (`session.claims`)
     s sequence <storage id>                              a sequence's position
+    s statistics <database> <table>                      a table's statistics (`statistics`)
     s dropped <storage id>                               stored rows that nothing names any more
 
 Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.

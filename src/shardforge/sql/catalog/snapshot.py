@@ -47,6 +47,7 @@ from shardforge.sql.catalog.referrers import Referrers
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import PREDEFINED
 from shardforge.sql.catalog.routines import RoutineIndex
+from shardforge.sql.catalog.statistics import DatabaseStatistics, TableStatistics
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.catalog.usertypes import UserTypes
 from shardforge.sql.pgdata import INFORMATION_SCHEMA as INFORMATION
@@ -151,6 +152,7 @@ class CatalogSnapshot:
         "extensions",
         "objects",
         "routines",
+        "statistics",
         "user_types",
         "version",
         "virtual",
@@ -175,6 +177,7 @@ class CatalogSnapshot:
         self.database = database
         self.changes: tuple[Change, ...] = ()
         """The session's own uncommitted changes, when this is an overlay."""
+        self.statistics = DatabaseStatistics({}, {})
         self.virtual = virtual
         self.extensions = Extensions(extensions)
         self.routines = RoutineIndex(routines)
@@ -212,6 +215,15 @@ class CatalogSnapshot:
         copy.base_version = copy.version
         copy.changes = ()
         copy.user_types = copy.user_types.committed()
+        copy.statistics = copy.statistics.committed()
+        return copy
+
+    def with_statistics(self, statistics: Mapping[int, TableStatistics], *, committed: bool) -> CatalogSnapshot:
+        """This snapshot with new statistics of some tables. It has a new version, so statements are planned again."""
+        copy = self._copy()
+        copy.statistics = self.statistics.renewed(statistics, self.table_by_id, committed=committed)
+        if committed:
+            copy.base_version = copy.version
         return copy
 
     def _copy(self) -> CatalogSnapshot:
@@ -220,6 +232,7 @@ class CatalogSnapshot:
         copy.base_version = self.base_version
         copy.database = self.database
         copy.changes = self.changes
+        copy.statistics = self.statistics
         copy.virtual = self.virtual
         copy.extensions = self.extensions
         copy.routines = self.routines
@@ -256,6 +269,7 @@ class CatalogSnapshot:
                 self._remove_relation(oid)
                 if isinstance(descriptor, (Table, View, SequenceDescriptor)):
                     self._add_relation(descriptor)
+                self.statistics = self.statistics.after_ddl(oid, self.table_by_id)
             elif kind == "schema":
                 old = self._schemas.pop(oid, None)
                 if old is not None:
@@ -364,6 +378,10 @@ class CatalogSnapshot:
         """The table with an oid."""
         found = self._relations.get(oid)
         return found if isinstance(found, Table) else None
+
+    def statistics_of(self, table: Table) -> TableStatistics | None:
+        """The statistics of a table; None before its first sample, and again after TRUNCATE or a rewrite."""
+        return self.statistics.of(table)
 
     def sequence_by_id(self, oid: int) -> SequenceDescriptor | None:
         """The sequence with an oid."""
@@ -576,23 +594,3 @@ def real_schema_name(name: str, search_path: Sequence[str]) -> str:
     if name != "pg_temp":
         return name
     return next((entry for entry in search_path if entry.startswith(TEMPORARY_PREFIX)), name)
-
-
-class FewRelations(CatalogSnapshot):
-    """A snapshot that lists no others than some relations, but knows them all."""
-
-    __slots__ = ("_listed",)
-
-    def __init__(self, whole: CatalogSnapshot, oids: Iterable[int]) -> None:
-        for name in CatalogSnapshot.__slots__:
-            setattr(self, name, getattr(whole, name))
-        known = self._relations
-        self._listed = [known[oid] for oid in sorted(oids) if oid in known]
-
-    def relations(self) -> Iterator[StoredRelation]:
-        """The listed relations."""
-        return iter(self._listed)
-
-    def sequences(self) -> Iterator[SequenceDescriptor]:
-        """Every sequence: a column's may tell more of the column."""
-        return (r for r in self._relations.values() if isinstance(r, SequenceDescriptor))

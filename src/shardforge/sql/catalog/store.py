@@ -37,7 +37,6 @@ from shardforge.sql.catalog.descriptors import (
     TEMPLATE0,
     TEMPLATE1,
     Database,
-    Extension,
     RangeType,
     Role,
     Routine,
@@ -48,6 +47,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.loading import SYSTEM_SCHEMA_DESCRIPTORS, snapshots_of
 from shardforge.sql.catalog.lost import readable
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.progress import Progress
@@ -57,11 +57,16 @@ from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.sequences import SequenceStore
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
-    SYSTEM_SCHEMAS,
     CatalogSnapshot,
     Change,
     Descriptor,
-    StoredRelation,
+)
+from shardforge.sql.catalog.statistics import (
+    STATISTICS_PREFIX,
+    Renewals,
+    TablePlace,
+    TableStatistics,
+    decode_statistics,
 )
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
@@ -100,10 +105,6 @@ TEMPLATES: Final = (
 """The template databases. CREATE DATABASE copies template1 by default."""
 RECENT_CHANGES: Final = 256
 """The number of published changes that are kept for nodes with a copy of the catalog."""
-
-SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
-    Schema(id=oid, name=name, database_id=0) for name, oid in SYSTEM_SCHEMAS.items()
-)
 
 
 async def _at_once() -> None:
@@ -146,9 +147,17 @@ class CatalogStore:
         """Names this leadership's catalog: `position` counts from its beginning."""
         self.position = 0
         """The number of publications so far."""
+        self.defined = 0
+        """The position of the last publication that changed a definition. Later ones have only renewed statistics."""
+        self.statistics: dict[TablePlace, TableStatistics] = {}
+        """The stored statistics, also of tables that have gone or have other rows by now."""
+        self._renewed: dict[TablePlace, int] = {}
+        """The position at which each of them was published."""
+        self._forgotten = 0
+        """The position of the last publication whose changes are no longer kept."""
         self.changing = 0
         """Commits under way after which it is published."""
-        self._recent: deque[tuple[Change, ...]] = deque(maxlen=RECENT_CHANGES)
+        self._recent: deque[tuple[int, tuple[Change, ...]]] = deque()
         self._virtual = {} if virtual is None else virtual
         self._current: dict[int, CatalogSnapshot] = {}
         self._by_name: dict[str, CatalogSnapshot] = {}
@@ -172,6 +181,7 @@ class CatalogStore:
     async def open_standby(cls, store: StandbyStore, virtual: VirtualTables) -> CatalogStore:
         """The catalog as it was at a standby's timestamp."""
         catalog = cls(store.coordinator, virtual)
+        await catalog._read_statistics()
         catalog.adopt(await catalog.read_all())
         return catalog
 
@@ -184,7 +194,11 @@ class CatalogStore:
         if not descriptors:
             await self._bootstrap()
             descriptors = await self.read_all()
+        await self._read_statistics()
         self.adopt(await self._check_roles(await self._add_templates(descriptors)))
+
+    async def _read_statistics(self) -> None:
+        self.statistics = decode_statistics(row for _, row in await self._rows(STATISTICS_PREFIX))
 
     async def _load_what_is_left(self, descriptors: list[tuple[str, int, Descriptor]]) -> None:
         """Read a catalog that has lost definitions, without changing it."""
@@ -200,8 +214,8 @@ class CatalogStore:
 
     def adopt(self, descriptors: list[tuple[str, int, Descriptor]]) -> None:
         """Make these the current catalog."""
-        self._current = _snapshots(descriptors, self._virtual)
-        self._index_names()
+        self._current = snapshots_of(descriptors, self._virtual)
+        self._use_statistics(dict(self.statistics))
 
     async def read_all(self) -> list[tuple[str, int, Descriptor]]:
         """Every descriptor, with its kind and its database's id."""
@@ -343,7 +357,10 @@ class CatalogStore:
         base = self._current.get(snapshot.database.id)
         if base is None or base.version == snapshot.base_version:
             return snapshot
-        return base.with_changes(snapshot.changes) if snapshot.changes else base
+        if snapshot.changes:
+            base = base.with_changes(snapshot.changes)
+        analyzed = snapshot.statistics.uncommitted
+        return base.with_statistics(analyzed, committed=False) if analyzed else base
 
     def publish(self, snapshot: CatalogSnapshot) -> CatalogSnapshot:
         """Make a committed session's changes everybody's; returns the session's new snapshot."""
@@ -359,16 +376,47 @@ class CatalogStore:
             self._publish_databases(snapshot, changes)
             self._index_names()
             self.position += 1
-            self._recent.append(changes)
+            self.defined = self.position
+            self._recent.append((self.position, changes))
+            if len(self._recent) > RECENT_CHANGES:
+                self._forgotten = self._recent.popleft()[0]
             self.purge_wanted.set()
+        if analyzed := snapshot.statistics.uncommitted:
+            self.publish_statistics({(snapshot.database.id, oid): found for oid, found in analyzed.items()})
         return self._current.get(snapshot.database.id, snapshot)
+
+    def publish_statistics(self, renewals: Renewals) -> None:
+        """Make committed statistics everybody's. Statements that were bound before still mean the same."""
+        if any(found is not None for found in renewals.values()):
+            self.position += 1
+        for place, found in renewals.items():
+            if found is None:
+                self._renewed.pop(place, None)
+            else:
+                self._renewed[place] = self.position
+        self._use_statistics(renewals)
+
+    def _use_statistics(self, renewals: Renewals) -> None:
+        by_database: dict[int, dict[int, TableStatistics]] = {}
+        for place, found in renewals.items():
+            if found is None:  # the snapshots have let go of them with their table
+                self.statistics.pop(place, None)
+            else:
+                self.statistics[place] = by_database.setdefault(place[0], {})[place[1]] = found
+        for database_id, statistics in by_database.items():
+            if database_id in self._current:
+                self._current[database_id] = self._current[database_id].with_statistics(statistics, committed=True)
+        self._index_names()
+
+    def statistics_since(self, position: int) -> dict[TablePlace, TableStatistics]:
+        """The statistics published since a position; all of them for -1."""
+        return {place: found for place, found in self.statistics.items() if self._renewed.get(place, 0) > position}
 
     def changes_since(self, position: int) -> list[Change] | None:
         """The changes published since a position, in order; None when they are no longer kept."""
-        missing = self.position - position
-        if position < 0 or missing > len(self._recent):
+        if position < self._forgotten:
             return None
-        return [change for changes in list(self._recent)[len(self._recent) - missing :] for change in changes]
+        return [change for published, changes in self._recent if published > position for change in changes]
 
     def _note_redefined(self, before: CatalogSnapshot, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -510,50 +558,3 @@ async def write_changes(transaction: Transaction, changes: Iterable[Change]) -> 
         for name in names_of(change.database_id, change.descriptor):
             writes[name] = codec.encode(change.id)
     await put_locked(transaction, writes)
-
-
-def _snapshots(
-    descriptors: Iterable[tuple[str, int, Descriptor]],
-    virtual: VirtualTables,
-) -> dict[int, CatalogSnapshot]:
-    databases: dict[int, Database] = {}
-    roles: dict[int, Role] = {}
-    schemas: dict[int, dict[int, Schema]] = {}
-    relations: dict[int, dict[int, StoredRelation]] = {}
-    types: dict[int, list[UserType]] = {}
-    extensions: dict[int, list[Extension]] = {}
-    routines: dict[int, list[Routine]] = {}
-    objects: dict[int, list[NamedObject]] = {}
-    for _, database_id, descriptor in descriptors:
-        if isinstance(descriptor, Database):
-            databases[descriptor.id] = descriptor
-        elif isinstance(descriptor, Role):
-            roles[descriptor.id] = descriptor
-        elif isinstance(descriptor, Schema):
-            schemas.setdefault(database_id, {})[descriptor.id] = descriptor
-        elif isinstance(descriptor, UserType):
-            types.setdefault(database_id, []).append(descriptor)
-        elif isinstance(descriptor, Extension):
-            extensions.setdefault(database_id, []).append(descriptor)
-        elif isinstance(descriptor, Routine):
-            routines.setdefault(database_id, []).append(descriptor)
-        elif isinstance(descriptor, NamedObject):
-            objects.setdefault(database_id, []).append(descriptor)
-        else:
-            relations.setdefault(database_id, {})[descriptor.id] = descriptor
-    system = {schema.id: schema for schema in SYSTEM_SCHEMA_DESCRIPTORS}
-    return {
-        database.id: CatalogSnapshot(
-            database,
-            relations=relations.get(database.id, {}),
-            schemas=system | schemas.get(database.id, {}),
-            databases=databases,
-            roles=roles,
-            types=types.get(database.id, ()),
-            virtual=virtual,
-            extensions=extensions.get(database.id, ()),
-            routines=routines.get(database.id, ()),
-            objects=objects.get(database.id, ()),
-        )
-        for database in databases.values()
-    }

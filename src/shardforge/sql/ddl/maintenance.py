@@ -1,7 +1,7 @@
 """VACUUM, ANALYZE, CHECKPOINT and CLUSTER.
 
-Old versions are collected in the background, so VACUUM checks its names and has nothing to do. ANALYZE counts the rows
-of a small table, and estimates how many a large one has.
+Old versions are collected in the background, so VACUUM checks its names and has nothing to do. ANALYZE stores new
+statistics in the session's transaction (`sql.statistics`).
 Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 """
 
@@ -15,18 +15,19 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.statistics import TableStatistics, encode_statistics, statistics_key
+from shardforge.sql.catalog.store import put_locked
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.backfill.by_rows import count_rows
-from shardforge.sql.ddl.backfill.by_workers import estimated_rows
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import evaluator
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.names import find, find_table, is_on, strings
 from shardforge.sql.ddl.privileges.statement_rights import maintainable
 from shardforge.sql.ddl.tables.alter_options import check_clusterable, cluster_on
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import column_named
-
-COUNTED_MAX: Final = 20_000
-"""Rows that are counted in a moment."""
+from shardforge.sql.statistics.analysis import Analysis, is_summarized
+from shardforge.sql.statistics.sampling import Sampler
 
 _WORKERS_MAX: Final = 1024
 _OPTIONS = frozenset(
@@ -114,11 +115,25 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
 
 
 async def _analyze(ddl: Ddl, locked: Table) -> None:
-    rows = await estimated_rows(ddl, locked)
-    if rows is None or rows < COUNTED_MAX:
-        rows = await count_rows(ddl, locked)
-    if float(rows) != locked.row_estimate:
-        await ddl.put(replace(locked, row_estimate=float(rows)))
+    ddl.transaction.begin_statement()
+    found = await sampled_statistics(ddl, locked)
+    place = ddl.database_id, locked.id
+    if found.rows != locked.row_estimate:
+        await ddl.put(replace(locked, row_estimate=found.rows))
+    await put_locked(ddl.transaction, {statistics_key(place): encode_statistics(place, found)})
+    ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)
+
+
+async def sampled_statistics(ddl: Ddl, table: Table) -> TableStatistics:
+    """The statistics of a table as the statement's transaction sees it."""
+    analysis = Analysis(table, await Sampler(ddl.transaction, table).take())
+    found = analysis.of_columns()
+    with ddl.ctx.as_owner(table):
+        for index in filter(is_summarized, table.indexes):
+            found.indexes[index.id] = analysis.of_index(
+                index, lambda text: evaluator(ddl, table, expressions.bind(ddl, table, text))
+            )
+    return found
 
 
 async def checkpoint(ddl: Ddl, node: Node) -> str:

@@ -12,6 +12,7 @@ from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.snapshot import Change, Descriptor
+from shardforge.sql.catalog.statistics import decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.remote import messages
 from shardforge.sql.remote.messages import Define, Definition, Definitions, Encoded, Step
@@ -66,13 +67,15 @@ class RemoteCatalog(CatalogStore):
 
     def _take(self, found: Definitions, changes: list[Change]) -> None:
         if found.whole:
+            self.statistics = decode_statistics(found.statistics)
             self.adopt([(kind, database, row) for kind, database, _, row in changes if row is not None])
         else:
             for database_id, current in list(self._current.items()):
                 if any(change.database_id in (0, database_id) for change in changes):
                     self._current[database_id] = current.advanced(changes)
             self._publish_databases(next(iter(self._current.values())), tuple(changes))
-            self._index_names()
+            self._use_statistics(decode_statistics(found.statistics))
+            self.statistics.clear()  # the snapshots have them, and let go of them with their tables
         self.position = found.position
 
 

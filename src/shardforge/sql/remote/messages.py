@@ -218,6 +218,8 @@ class Definitions(msgspec.Struct, frozen=True, array_like=True):
     position: int
     whole: bool
     changes: list[Definition]
+    statistics: list[bytes] = []
+    """The stored rows of the statistics that are new since then."""
 
 
 class News(msgspec.Struct, frozen=True, array_like=True):

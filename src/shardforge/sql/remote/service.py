@@ -17,6 +17,7 @@ from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.catalog.statistics import encode_statistics
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.remote import messages
 from shardforge.sql.remote.messages import (
@@ -370,7 +371,8 @@ class TransactionService:
 
     def _is_current(self, position: int) -> bool:
         """Whether a statement that was bound to this position of the catalog means the same now."""
-        return position == self._session.instance.catalog.position
+        catalog = self._session.instance.catalog
+        return catalog.defined <= position <= catalog.position
 
     def _lock_tables_now(self, tables: Sequence[int]) -> bool:
         """Whether all the tables are locked, without waiting."""
@@ -453,12 +455,15 @@ class TransactionService:
     async def _definitions(self, since: int) -> Definitions:
         catalog = self._session.instance.catalog
         position, changes = catalog.position, catalog.changes_since(since)
+        renewed = catalog.statistics_since(-1 if changes is None else since)
+        statistics = [encode_statistics(place, found) for place, found in renewed.items()]
         if changes is not None:
-            return Definitions(position, False, [_definition(*change) for change in changes])
+            return Definitions(position, False, [_definition(*change) for change in changes], statistics)
         return Definitions(
             position,
             True,
             [_definition(kind, database, found.id, found) for kind, database, found in await catalog.read_all()],
+            statistics,
         )
 
 

@@ -1,4 +1,4 @@
-"""Work over all rows of a table: building an index, verifying a new constraint, counting; for rewriting see `rewrite`.
+"""Work over all rows of a table: building an index, verifying a new constraint; for rewriting see `rewrite`.
 
 The table is locked against writers, so its rows are those of the newest committed versions and the transaction's own
 writes; or another transaction gives the snapshot that is read.
@@ -104,15 +104,6 @@ async def scan_rows(
                 part = chunk[start : start + ROWS_A_TURN]
                 yield [(key, decode(value)) for key, value in part]
                 await yield_now()  # a scan in memory never waits: let others run
-
-
-async def count_rows(ddl: Ddl, table: Table) -> int:
-    """How many rows the table has."""
-    total = 0
-    async for chunk in _scan(ddl, table):
-        total += len(chunk)
-        await yield_now()
-    return total
 
 
 async def has_rows(ddl: Ddl, table: Table, *, more_than: int = 0) -> bool:

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.large_objects import LargeObject, tables_of
 from shardforge.sql.catalog.progress import Progress
 from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseMetrics, RowLock, TableMetrics
 from shardforge.sql.catalog.roles import READ_ALL_STATS
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, FewRelations
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.session.info.lock_view import advisory_locks, row_locks
@@ -22,6 +22,7 @@ from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.virtual.few_relations import FewRelations
 
 
 def _hidden(other: Process) -> Activity:

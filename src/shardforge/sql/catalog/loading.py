@@ -1,0 +1,63 @@
+"""Snapshots of the catalog, made from all its stored descriptors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from shardforge.sql.catalog.descriptors import Database, Extension, Role, Routine, Schema, UserType
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.relations import VirtualTables
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
+
+SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
+    Schema(id=oid, name=name, database_id=0) for name, oid in SYSTEM_SCHEMAS.items()
+)
+
+
+def snapshots_of(
+    descriptors: Iterable[tuple[str, int, Descriptor]],
+    virtual: VirtualTables,
+) -> dict[int, CatalogSnapshot]:
+    """The snapshot of each database, from all descriptors with their kinds and databases."""
+    databases: dict[int, Database] = {}
+    roles: dict[int, Role] = {}
+    schemas: dict[int, dict[int, Schema]] = {}
+    relations: dict[int, dict[int, StoredRelation]] = {}
+    types: dict[int, list[UserType]] = {}
+    extensions: dict[int, list[Extension]] = {}
+    routines: dict[int, list[Routine]] = {}
+    objects: dict[int, list[NamedObject]] = {}
+    for _, database_id, descriptor in descriptors:
+        if isinstance(descriptor, Database):
+            databases[descriptor.id] = descriptor
+        elif isinstance(descriptor, Role):
+            roles[descriptor.id] = descriptor
+        elif isinstance(descriptor, Schema):
+            schemas.setdefault(database_id, {})[descriptor.id] = descriptor
+        elif isinstance(descriptor, UserType):
+            types.setdefault(database_id, []).append(descriptor)
+        elif isinstance(descriptor, Extension):
+            extensions.setdefault(database_id, []).append(descriptor)
+        elif isinstance(descriptor, Routine):
+            routines.setdefault(database_id, []).append(descriptor)
+        elif isinstance(descriptor, NamedObject):
+            objects.setdefault(database_id, []).append(descriptor)
+        else:
+            relations.setdefault(database_id, {})[descriptor.id] = descriptor
+    system = {schema.id: schema for schema in SYSTEM_SCHEMA_DESCRIPTORS}
+    return {
+        database.id: CatalogSnapshot(
+            database,
+            relations=relations.get(database.id, {}),
+            schemas=system | schemas.get(database.id, {}),
+            databases=databases,
+            roles=roles,
+            types=types.get(database.id, ()),
+            virtual=virtual,
+            extensions=extensions.get(database.id, ()),
+            routines=routines.get(database.id, ()),
+            objects=objects.get(database.id, ()),
+        )
+        for database in databases.values()
+    }

@@ -1,0 +1,117 @@
+"""The statistics of a table and its indexes, from a sample of its rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import accumulate, pairwise
+from typing import Any, Final, TypeAlias
+
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics
+from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
+from shardforge.sql.statistics.columns import column_statistics, tokens_of
+from shardforge.sql.statistics.distinct import Series, distinct_values
+from shardforge.sql.statistics.sampling import Sample
+
+TARGET: Final = 100
+"""The most common values of a column, and parts of its histogram."""
+_TARGETS_MAX: Final = 3000
+"""A table with many columns keeps fewer values of each, because every node has all statistics in memory."""
+
+Evaluator: TypeAlias = Callable[[str], Callable[[Row], Any]]
+"""Makes a function of a stored row from the text of an index's expression or predicate."""
+
+
+def is_summarized(index: Index) -> bool:
+    """Whether an index gets statistics."""
+    return not index.inverted and index.state == "public"
+
+
+class Analysis:
+    """The decoded rows of a sample: those of its blocks, then the row behind each block, then the table's ends."""
+
+    def __init__(self, table: Table, sample: Sample) -> None:
+        self._table, self._sample = table, sample
+        self._target = max(2, min(TARGET, _TARGETS_MAX // len(table.layouts[-1])))
+        self._edges = list(pairwise(accumulate((len(block.rows) for block in sample.blocks), initial=0)))
+        stored = [row for block in sample.blocks for row in block.rows]
+        self._sampled = len(stored)
+        self._following: list[int | None] = []
+        for block in sample.blocks:
+            self._following.append(None if block.following is None else len(stored))
+            stored += [] if block.following is None else [block.following]
+        decode = row_codec(table).decode
+        self._rows = [decode(row) for row in each([*stored, *sample.ends])]
+        self._types = {column.id: column.type_oid for column in table.columns if not column.dropped}
+        self._tokens: dict[int, Sequence[Any]] = {}
+        """The tokens of the columns that indexes have."""
+
+    def of_columns(self) -> TableStatistics:
+        """The table's statistics, without its indexes."""
+        indexed = {part.column_id for index in self._table.indexes for part in index.columns}
+        columns: dict[int, ColumnStatistics] = {}
+        for attnum, position in stored_positions(self._table).items():
+            if attnum in self._types:
+                values = [row[position] for row in self._rows]
+                tokens = tokens_of(self._types[attnum], values)
+                columns[attnum] = self._summary(self._types[attnum], values, tokens, None)
+                if attnum in indexed:
+                    self._tokens[attnum] = tokens
+        return TableStatistics(self._sample.rows, columns, {}, self._table.storage_id)
+
+    def of_index(self, index: Index, evaluator: Evaluator) -> IndexStatistics:
+        """The statistics of an index, after `of_columns`. Raises: what its expressions raise."""
+        held = None
+        if index.predicate is not None:
+            holds = evaluator(index.predicate)
+            held = [bool(holds(row)) for row in each(self._rows)]
+        columns: list[Sequence[Any]] = []
+        expressions: dict[int, ColumnStatistics] = {}
+        for place, part in enumerate(index.columns):
+            if part.expression is None:
+                columns.append(self._tokens[part.column_id])
+                continue
+            evaluate = evaluator(part.expression)
+            values = [evaluate(row) if held is None or held[at] else None for at, row in enumerate(each(self._rows))]
+            columns.append(tokens_of(part.type_oid, values))
+            expressions[place] = self._summary(part.type_oid, values, columns[-1], held)
+        share = 1.0 if held is None else self._share(held)
+        entries, distinct = float(round(share * self._sample.rows)), [0.0]
+        for count in range(1, len(columns) + 1):
+            yield_point()
+            if index.unique and count == len(columns) and not any(None in column for column in columns):
+                found = entries
+            else:
+                blocks = self._blocks(list(zip(*columns[:count], strict=True)), held)
+                found = distinct_values(blocks, independent=self._sample.independent)
+            distinct.append(min(entries, max(distinct[-1], found, 1.0)))
+        return IndexStatistics(share, tuple(distinct[1:]), expressions)
+
+    def _share(self, held: list[bool]) -> float:
+        """The share of the rows that a partial index holds. If the sample has none, the table may have a few."""
+        weights = [(block.weight, *edges) for block, edges in zip(self._sample.blocks, self._edges, strict=True)]
+        total = sum(weight * (end - start) for weight, start, end in weights)
+        found = sum(weight * sum(held[start:end]) for weight, start, end in weights)
+        if found:
+            return found / total
+        return 0.5 / self._sampled if 0 < self._sampled < self._sample.rows else 0.0
+
+    def _summary(
+        self, type_oid: int, values: Sequence[Any], tokens: Sequence[Any], held: list[bool] | None
+    ) -> ColumnStatistics:
+        originals = dict(zip(tokens, values, strict=True))
+        blocks = self._blocks(tokens, held)
+        return column_statistics(type_oid, blocks, originals, self._target, independent=self._sample.independent)
+
+    def _blocks(self, tokens: Sequence[Any], held: list[bool] | None) -> list[Series]:
+        """A token for each row, cut into the sample's blocks. `held`: which rows count; None: all do."""
+        return [
+            Series(
+                tokens[start:end] if held is None else [tokens[at] for at in range(start, end) if held[at]],
+                block.weight,
+                tokens[following] if following is not None and (held is None or held[following]) else None,
+            )
+            for block, (start, end), following in zip(self._sample.blocks, self._edges, self._following, strict=True)
+        ]

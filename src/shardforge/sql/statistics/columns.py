@@ -1,0 +1,133 @@
+"""The statistics of one column or expression, from its values in a sample. PURE.
+
+Source: PostgreSQL 15, src/backend/commands/analyze.c (compute_scalar_stats, analyze_mcv_list).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+from typing import Any, Final
+
+from shardforge import keys
+from shardforge.scheduler.yielding import each, parts, yield_point
+from shardforge.sql.catalog.statistics import ColumnStatistics
+from shardforge.sql.statistics.distinct import Series, distinct_values
+from shardforge.storage.rows import valuecodec
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storedtypes import kind_of
+
+VALUE_BYTES_MAX: Final = 256
+"""A longer value is counted, but is neither a common value nor a bound."""
+_APPEARANCES_MIN: Final = 6
+"""The share of a value that was met in fewer places is mostly chance."""
+_MEASURED: Final = 256
+"""The mean width is that of about so many values."""
+_SELF_ORDERED: Final = frozenset(
+    {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
+)
+"""Python compares values of these kinds as their keys do, so only the chosen ones need a key."""
+
+
+def value_codec(type_oid: int) -> RowCodec:
+    """The codec of the values that statistics keep."""
+    return RowCodec([((1, type_oid),)])
+
+
+def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
+    """Hashable stand-ins for values. They are equal and ordered as the values are, where the type has an order."""
+    if kind_of(type_oid) in _SELF_ORDERED:
+        return values
+    encode = _key_encoder(type_oid) if keys.can_be_key(type_oid) else value_codec(type_oid).encode
+    return [None if value is None else encode((value,)) for part in parts(values) for value in part]
+
+
+def _key_encoder(type_oid: int) -> Callable[[Sequence[Any]], bytes]:
+    return keys.key_encoder([(type_oid, False, False)])
+
+
+def column_statistics(
+    type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any], target: int, *, independent: bool
+) -> ColumnStatistics:
+    """The statistics of blocks of tokens, with `target` common values and parts of the histogram at most.
+
+    `originals` has the value of each token. Those that no block has may only be bounds.
+    """
+    rows: dict[Any, float] = {}
+    appearances: Counter[Any] = Counter()
+    for values, weight, _ in each(blocks):
+        counts = Counter(values)
+        appearances.update(counts if independent else counts.keys())
+        for token, count in counts.items():
+            rows[token] = rows.get(token, 0.0) + count * weight
+    total, nulls = sum(rows.values()), rows.pop(None, 0.0)
+    if not rows:
+        return ColumnStatistics(type_oid, 1.0 if total else 0.0, 0.0, 0)
+    yield_point()
+    distinct = distinct_values(blocks, independent=independent)
+    width = _width(type_oid, blocks, originals)
+    if not keys.can_be_key(type_oid):
+        return ColumnStatistics(type_oid, nulls / total, distinct, width)
+    short = {token: count for token, count in rows.items() if _is_short(token)}
+    row_weight = total / sum(len(block.values) for block in blocks)
+    common = _common(short, appearances, (total - nulls) / distinct, row_weight, target, whole=len(rows) >= distinct)
+    others = {token: 0.0 for token in originals if token is not None and _is_short(token)} | short
+    for token in common:
+        del others[token]
+    yield_point()
+    bounds = _bounds(others, target)
+    key, stored = _key_encoder(type_oid), value_codec(type_oid).encode
+    return ColumnStatistics(
+        type_oid,
+        nulls / total,
+        distinct,
+        width,
+        common_keys=tuple(key((originals[token],)) for token in common),
+        common_shares=tuple(rows[token] / total for token in common),
+        histogram_keys=tuple(key((originals[token],)) for token in bounds),
+        common_values=tuple(stored((originals[token],)) for token in common),
+        histogram_values=tuple(stored((originals[token],)) for token in bounds),
+    )
+
+
+def _is_short(token: Any) -> bool:
+    return not isinstance(token, (str, bytes)) or len(token) <= VALUE_BYTES_MAX
+
+
+def _width(type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any]) -> int:
+    fixed = valuecodec.fixed(type_oid)
+    if fixed is not None:
+        return len(value_codec(type_oid).encode((next(v for v in originals.values() if v is not None),))) - 3
+    tokens = [token for block in blocks for token in block.values if token is not None]
+    encode = valuecodec.variable(type_oid).encode
+    sizes = [len(encode(originals[token])) for token in each(tokens[:: 1 + len(tokens) // _MEASURED])]
+    return 1 + sum(sizes) // len(sizes)
+
+
+def _common(
+    rows: dict[Any, float], appearances: Counter[Any], mean: float, row_weight: float, target: int, *, whole: bool
+) -> list[Any]:
+    """The values that are surely more common than the `mean`, or all if they are few. `whole`: no value was missed."""
+    if whole and len(rows) <= target and sum(rows.values()) > len(rows):
+        found = list(rows)
+    elif row_weight <= 1:
+        found = [token for token, count in rows.items() if count > mean]
+    else:
+        least = mean + 2.5 * math.sqrt(mean * row_weight)
+        found = [token for token, count in rows.items() if count > least and appearances[token] >= _APPEARANCES_MIN]
+    return sorted(found, key=lambda token: (-rows[token], token))[:target]
+
+
+def _bounds(rows: dict[Any, float], target: int) -> list[Any]:
+    """The least value, the greatest, and those between that divide the rows evenly."""
+    ordered = sorted(rows)
+    steps = min(target, len(ordered) - 1)
+    if steps < 1:
+        return []
+    step, bounds = sum(rows.values()) / steps, [ordered[0]]
+    for token, passed in zip(ordered, accumulate(map(rows.__getitem__, ordered)), strict=True):
+        while len(bounds) < steps and passed > step * len(bounds):
+            bounds.append(token)
+    return [*bounds, ordered[-1]]

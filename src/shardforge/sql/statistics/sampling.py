@@ -1,0 +1,244 @@
+"""A sample of a table's rows, read in a transaction. So it works on any shards and nodes, and sees own writes.
+
+A small table is read whole. Of a hash table, some buckets are read: each is a uniform sample. Else the keys are
+bisected. A stretch of few rows is read as a block. Of the others only some are divided further at each level, and each
+of these stands for its neighbours too.
+Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import aclosing
+from itertools import pairwise
+from random import Random
+from typing import Final, NamedTuple
+
+from shardforge.keys import prefix_end
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.txn.coordinator import Transaction
+
+SAMPLE_ROWS: Final = 12_000
+WHOLE_MAX: Final = 30_000
+"""A table of so many rows is read whole, and its count is exact."""
+_VALUES_MAX: Final = 400_000
+"""The sample of a table with many columns has fewer rows."""
+_BYTES_MAX: Final = 16 << 20
+"""The sample of a table with large rows has fewer rows."""
+_BLOCK: Final = 32
+"""The most rows of a block. The mean is about three quarters of it."""
+_WIDTH_MIN: Final = 8
+_RARE: Final = 8
+"""A colocated table is searched again, four times as widely, if it has fewer than one in so many of the rows."""
+
+Pair = tuple[bytes, bytes]
+
+
+class Block(NamedTuple):
+    """Stored rows that are neighbours, and for how many such blocks they stand."""
+
+    rows: list[bytes]
+    weight: float
+    following: bytes | None = None
+    """The row behind them, which tells whether a run of equal values ends in the block."""
+
+
+class Sample(NamedTuple):
+    """Some rows of a table, and the number of all."""
+
+    blocks: list[Block]
+    rows: float
+    independent: bool
+    """Whether the rows were chosen one by one. They are one block then."""
+    ends: tuple[bytes, ...] = ()
+    """The first and the last row of the table. They often have the extremes of ids and times."""
+
+
+class _Stretch(NamedTuple):
+    """Neighbouring keys, and for how many such stretches they stand."""
+
+    start: bytes
+    end: bytes
+    weight: float
+    head: list[Pair]
+    """Its first rows: all of them, or one more than a block has."""
+    following: Pair | None
+
+
+class Sampler:
+    """Takes one sample of a table."""
+
+    def __init__(self, transaction: Transaction, table: Table) -> None:
+        """Raises: 0A000 for a colocated table that cannot be read whole."""
+        self._transaction = transaction
+        self._space = IndexSpace(table, table.indexes[0])
+        self._owns = self._space.owner()
+        self._random = Random(table.id)
+        self._wanted = min(SAMPLE_ROWS, _VALUES_MAX // len(table.layouts[-1]))
+        self._block = _BLOCK
+
+    async def take(self, landmarks: Sequence[bytes] = ()) -> Sample:
+        """`landmarks`: keys that lie about evenly among the table's. They show where many rows are crowded."""
+        spans = self._space.whole()
+        whole = await self._whole_spans(spans)
+        if whole is not None:
+            return whole
+        if len(spans) == 1:
+            start, end = spans[0]
+            spans = list(pairwise([start, *sorted({key for key in landmarks if start < key < end}), end]))
+        width = max(_WIDTH_MIN, self._wanted * 2 // (3 * self._block))
+        ends = await self._ends(spans)
+        blocks = await self._bisected(spans, width)
+        if self._owns is not None and _RARE * sum(len(block.rows) for block in blocks) < self._wanted:
+            blocks = await self._bisected(spans, 4 * width)
+        rows = sum(block.weight * len(block.rows) for block in blocks)
+        kept = len(blocks) * self._wanted // max(1, sum(len(block.rows) for block in blocks))
+        chosen = _thinned([block.weight for block in blocks], max(_WIDTH_MIN, kept), self._random)
+        return Sample([blocks[at]._replace(weight=weight) for at, weight in chosen], float(round(rows)), False, ends)
+
+    # ---- reading spans whole ---------------------------------------------------------------------
+
+    async def _whole_spans(self, spans: list[Span]) -> Sample | None:
+        """The sample from all spans, or from some of a hash table's buckets. None: even one is too large."""
+        rows: list[bytes] = []
+        seen = size = 0
+        for done, span in enumerate(spans, 1):
+            async with aclosing(self._transaction.scan(*span)) as chunks:
+                async for chunk in chunks:
+                    rows += self._own(chunk)
+                    seen += len(chunk)
+                    size += sum([len(value) for _, value in chunk])
+                    if done == 1 and (seen > WHOLE_MAX or size > 2 * _BYTES_MAX):
+                        self._suit(size // seen)
+                        return None
+                    yield_point()
+            if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > WHOLE_MAX * done):
+                break
+        total = float(round(len(rows) * len(spans) / done))
+        self._suit(size // max(1, seen))
+        if len(rows) <= self._wanted:
+            return Sample([Block(rows, total / len(rows))] if rows else [], total, True)
+        chosen = self._random.sample(rows, self._wanted)
+        return Sample([Block(chosen, total / len(chosen))], total, True, (rows[0], rows[-1]))
+
+    def _suit(self, row_bytes: int) -> None:
+        """Take fewer rows, in smaller blocks, where they are large."""
+        self._wanted = max(_WIDTH_MIN, min(self._wanted, _BYTES_MAX // max(1, row_bytes)))
+        self._block = max(2, min(_BLOCK, self._wanted // 128))
+
+    def _own(self, pairs: Sequence[Pair]) -> list[bytes]:
+        owns = self._owns
+        return [value for key, value in pairs if owns is None or owns(key)]
+
+    # ---- bisecting -------------------------------------------------------------------------------
+
+    async def _ends(self, spans: list[Span]) -> tuple[bytes, ...]:
+        first, last = await self._read(spans[:1], 1), await self._read(spans[-1:], 1, reverse=True)
+        return tuple(self._own([*first[0], *last[0]]))
+
+    async def _bisected(self, spans: list[Span], width: int) -> list[Block]:
+        """Blocks in key order. About `width` stretches are divided at each level."""
+        heads = await self._read(spans, self._block + 1)
+        level: list[_Stretch] = []
+        following: Pair | None = None
+        for (start, end), head in zip(reversed(spans), reversed(heads), strict=True):
+            if head:
+                level.append(_Stretch(start, end, 1.0, head, following))
+                following = head[0]
+        level.reverse()
+        small: list[_Stretch] = []
+        while level:
+            small += [stretch for stretch in level if len(stretch.head) <= self._block]
+            large = [stretch for stretch in level if len(stretch.head) > self._block]
+            chosen = _thinned([stretch.weight for stretch in large], width, self._random)
+            level = await self._halves([large[at]._replace(weight=weight) for at, weight in chosen])
+        small.sort(key=lambda stretch: stretch.start)
+        return [block for block in map(self._block_of, each(small)) if block.rows]
+
+    def _block_of(self, stretch: _Stretch) -> Block:
+        following = self._own([] if stretch.following is None else [stretch.following])
+        return Block(self._own(stretch.head), stretch.weight, following[0] if following else None)
+
+    async def _halves(self, stretches: list[_Stretch]) -> list[_Stretch]:
+        """Each stretch as two, divided between its first and its last key."""
+        lasts = await self._read([(stretch.start, stretch.end) for stretch in stretches], 1, reverse=True)
+        plans: list[tuple[_Stretch, bool, Span]] = []
+        for stretch, [(last, _)] in zip(stretches, lasts, strict=True):
+            first, end = stretch.head[0][0], last + b"\x00"
+            own = self._own_part(first, last)
+            if own is None:
+                plans.append((stretch, True, (_middle(first, last), end)))
+            elif own[0] < end and first < own[1]:
+                plans.append((stretch, False, (max(first, own[0]), min(end, own[1]))))
+        heads = await self._read([span for _, _, span in plans], self._block + 1)
+        halves: list[_Stretch] = []
+        for (stretch, divided, (start, end)), head in zip(plans, heads, strict=True):
+            if divided:
+                left = stretch.head[: bisect_left(stretch.head, (start,))]
+                halves.append(_Stretch(stretch.start, start, stretch.weight, left, head[0]))
+            if head:
+                halves.append(_Stretch(start, end, stretch.weight, head, stretch.following))
+        return halves
+
+    def _own_part(self, first: bytes, last: bytes) -> Span | None:
+        """The span of a colocated table among keys that have one shard key, if not all of them are the table's."""
+        owns, place = self._owns, self._space.place()
+        if owns is None or place is None:
+            return None
+        own = _own_prefix(first[: _common_length(first, last)], place[0], place[1], owns)
+        if own is None or (first.startswith(own) and last.startswith(own)):
+            return None
+        return own, prefix_end(own)
+
+    async def _read(self, spans: Sequence[Span], most: int, *, reverse: bool = False) -> list[list[Pair]]:
+        """The first rows of each span, or its last ones."""
+        found: list[list[Pair]] = []
+        for start, end in spans:
+            async with aclosing(self._transaction.scan(start, end, reverse=reverse, limit=most)) as chunks:
+                found.append([pair async for chunk in chunks for pair in chunk])
+            yield_point()
+        return found
+
+
+def _own_prefix(common: bytes, number: int, index: int, owns: Callable[[bytes], bool]) -> bytes | None:
+    """The prefix of a colocated table's keys, if `common` begins with a whole shard key."""
+    place = number.to_bytes(4) + index.to_bytes(4)
+    return next(filter(owns, (common[:length] + place for length in range(4, len(common) + 1))), None)
+
+
+def _common_length(first: bytes, last: bytes) -> int:
+    """The length of the beginning that two different keys share. No key is the beginning of another."""
+    return next(at for at, (low, high) in enumerate(zip(first, last, strict=False)) if low != high)
+
+
+def _middle(first: bytes, last: bytes) -> bytes:
+    """A key about halfway, above `first` and not above `last`."""
+    at = _common_length(first, last)
+    low, high = (int.from_bytes(key[at : at + 8].ljust(8, b"\x00")) for key in (first, last))
+    middle = last[:at] + ((low + high + 1) // 2).to_bytes(8)
+    return middle if not middle.startswith(first) and middle <= last else last[: at + 1]
+
+
+def _thinned(weights: Sequence[float], most: int, random: Random) -> Iterator[tuple[int, float]]:
+    """The places and new weights of about so many items, evenly spread, which stand for all.
+
+    The choice is random within each step: a fixed stride would take the same half of each stretch.
+    """
+    if len(weights) <= most:
+        yield from enumerate(weights)
+        return
+    step = sum(weights) / most
+    passed, steps, point = 0.0, 0, random.random() * step
+    for at, weight in enumerate(weights):
+        if weight >= step:
+            yield at, weight
+            continue
+        passed, before = passed + weight, steps
+        while point < passed:
+            steps += 1
+            point = (steps + random.random()) * step
+        if steps > before:
+            yield at, (steps - before) * step

@@ -1,0 +1,28 @@
+"""A snapshot of the catalog for queries of catalog tables that ask about few relations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+
+
+class FewRelations(CatalogSnapshot):
+    """A snapshot that lists no others than some relations, but knows them all."""
+
+    __slots__ = ("_listed",)
+
+    def __init__(self, whole: CatalogSnapshot, oids: Iterable[int]) -> None:
+        for name in CatalogSnapshot.__slots__:
+            setattr(self, name, getattr(whole, name))
+        known = self._relations
+        self._listed = [known[oid] for oid in sorted(oids) if oid in known]
+
+    def relations(self) -> Iterator[StoredRelation]:
+        """The listed relations."""
+        return iter(self._listed)
+
+    def sequences(self) -> Iterator[SequenceDescriptor]:
+        """Every sequence: a column's may tell more of the column."""
+        return (r for r in self._relations.values() if isinstance(r, SequenceDescriptor))
