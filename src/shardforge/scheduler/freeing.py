@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 from collections.abc import Iterator
 from sys import getrefcount
@@ -13,6 +14,19 @@ TREE_STEPS: Final = FREED_AT_ONCE // 4
 """Objects of a tree whose end takes as long."""
 _ITEMS: Final = 64
 """Items that a container gives up at a time."""
+
+
+_untrack = ctypes.pythonapi.PyObject_GC_UnTrack
+_untrack.argtypes, _untrack.restype = (ctypes.py_object,), None
+
+
+def untrack(rows: list[Any]) -> None:
+    """Keep the garbage collector out of a list that is being freed.
+
+    A list that its finalizer hands over counts as young again. Each of the next looks through young objects would visit
+    all its items, which lie all over the memory: 60 to 100 ms for a million.
+    """
+    _untrack(rows)
 
 
 def freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 from greenlet import getcurrent
 
-from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees
+from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees, untrack
 from shardforge.scheduler.stacks import Stack
 
 T = TypeVar("T")
@@ -319,6 +319,7 @@ class Scheduler:
     def free_later(self, rows: list[Any], weight: int) -> None:
         """See `yielding.free_later`."""
         if len(rows) * weight > FREED_AT_ONCE and self._frees_later():
+            untrack(rows)
             self._free_later(freed_rows(rows, FREED_AT_ONCE // weight or 1))
 
     def free_tree_later(self, tree: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import random
 import threading
@@ -18,6 +19,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler import freeing, slices, yielding
+from shardforge.scheduler.chunks import Pile
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
@@ -271,6 +273,15 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
     assert order.replace(".", "") == "wf" * 4
     assert min(map(len, order.replace("f", "w").split("w")[1:-1])) >= slices.LOOP_TURNS - 2
     await workers
+
+
+async def test_the_collector_does_not_look_through_a_pile_that_is_being_freed() -> None:
+    many = 5 * freeing.FREED_AT_ONCE
+    pile = Pile(map(str, range(many)))
+    gc.collect(1)
+    del pile
+    young = [*gc.get_objects(0), *gc.get_objects(1)]
+    assert not [len(found) for found in young if isinstance(found, Pile) and len(found) == many]
 
 
 async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of_it_stays() -> None:
