@@ -25,16 +25,19 @@ COMMAND_BYTES_MAX = 1 << 18
 """A transaction's writes in one shard are cut into commands of about this size, so that applying one does
 not hold up the event loop, nor fill the log with one entry."""
 _WRITE_OVERHEAD = 64
+_WHOLE_COMMANDS = 4
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
-    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut."""
+    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut.
+
+    Writes that are cut become intents first, which doubles their cost. So one piece may have the bytes of several. It
+    has no more writes, since their number decides how long it takes to apply.
+    """
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
-    size = size_of(writes)
-    if size > COMMAND_BYTES_MAX:
-        size -= largest_value(writes)
-    return size <= COMMAND_BYTES_MAX
+    size, most = size_of(writes), _WHOLE_COMMANDS * COMMAND_BYTES_MAX
+    return size <= most or size - largest_value(writes) <= most
 
 
 def size_of(writes: Sequence[KeyValue]) -> int:

@@ -178,7 +178,9 @@ async def test_a_scan_reads_large_values_one_by_one(tmp_path: Path, reverse: boo
         ([10], True),
         ([10 * COMMAND_BYTES_MAX], True),
         ([9 * COMMAND_BYTES_MAX, 100], True),
-        ([COMMAND_BYTES_MAX] * 3, False),
+        ([COMMAND_BYTES_MAX] * 3, True),
+        ([COMMAND_BYTES_MAX] * 6, False),
+        ([1] * 5000, False),
     ],
 )
 def test_only_what_can_be_cut_is_cut(sizes: list[int], fits: bool) -> None:
