@@ -467,6 +467,9 @@ def hash_input(oids: Sequence[int]) -> KeyEncoder:
     return lambda values: b"".join([encode(v) for encode, v in zip(encoders, values, strict=True)])
 
 
+_kept_hash_input: Final = lru_cache(maxsize=1024)(hash_input)
+
+
 def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
     """A function from values to their 16-bit hash; its top six bits are the bucket."""
     encode = hash_input(oids)
@@ -475,7 +478,7 @@ def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
 
 def hash16_of(values: Sequence[Any], oids: Sequence[int]) -> int:
     """The frozen 16-bit hash of values, as in the keys of tables with a shard key."""
-    return _hash16_of(hash_input(oids)(values))
+    return _hash16_of(_kept_hash_input(tuple(oids))(values))
 
 
 def bucket_of(values: Sequence[Any], oids: Sequence[int]) -> int:
@@ -513,7 +516,7 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
     Equal values of different integer types (and numeric) give the same prefix, so that tables meet.
     """
-    canonical = hash_input(oids)(shard_key)
+    canonical = _kept_hash_input(tuple(oids))(shard_key)
     return b"g" + _hash16_of(canonical).to_bytes(2, "big") + canonical
 
 

@@ -237,7 +237,7 @@ class Exploration:
         taken = await transaction.lock_new(keys)
         story.bases.update({key: taken.get(key) for key in keys})
         new = [key for key in keys if key not in taken]
-        transaction.put_new([(key, story.name) for key in new])
+        transaction.put_all([(key, story.name) for key in new])
         story.writes.update(new)
 
     async def statement(self, transaction, story: Story) -> None:
@@ -391,7 +391,7 @@ def explore_loads(level):
 
 @pytest.mark.interpreted
 def test_a_load_over_rows_that_are_there_is_caught(monkeypatch):
-    monkeypatch.setattr("shardforge.storage.mvcc.has_versions", lambda reader, first, last: False)
+    monkeypatch.setattr("shardforge.txn.participant.Participant.deletions", lambda self, keys: {})
     with pytest.raises(AssertionError, match="lost update"):
         explore_loads(Isolation.READ_COMMITTED)
 

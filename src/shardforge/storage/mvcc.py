@@ -44,8 +44,6 @@ FRAGMENTS: Final = (b"p", b"q")
 _TOP: Final = (1 << 64) - 1
 _AFTER_OLDEST: Final = b"\xff" * 9
 _NEWEST: Final = bytes(8)
-_PAIRS_PER_KEY: Final = 4
-"""How much a walk over neighbouring keys may look at: more, and a seek for each key is cheaper."""
 
 PORTION_BYTES: Final = 1 << 20
 """A scan yields after this many bytes. A row that is larger comes alone."""
@@ -253,35 +251,23 @@ def membership(reader: Reader) -> bytes | None:
     return reader.get(_MEMBERSHIP_KEY)
 
 
-def has_versions(reader: Reader, first: bytes, last: bytes) -> bool:
-    """Whether one of the keys from the first to the last has a version."""
-    return reader.first(b"v" + first, b"v" + last + _AFTER_OLDEST) is not None
+def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version]:
+    """The newest version of those keys of one index that have any. The keys come in ascending order.
 
-
-def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version | None]:
-    """The newest version of neighbouring keys, in ascending order, for one walk over what lies between them.
-
-    Where much else lies there the walk ends early, and the keys behind it are left out of the result.
+    One seek answers for all keys before the one that it finds, so new keys behind all others cost one seek together.
     """
-    found: dict[bytes, Version | None] = {}
-    waiting = iter(run)
-    key = next(waiting, None)
-    left = _PAIRS_PER_KEY * len(run)
-    for engine_key, value in reader.scan(b"v" + run[0], b"v" + run[-1] + _AFTER_OLDEST):
-        at = engine_key[1:-8]
-        while key is not None and key < at:
-            found[key] = None
-            key = next(waiting, None)
-        if key == at:
-            packed = _TOP - _unpack_u64(engine_key[-8:])[0]
-            found[at] = Version(at, packed >> 1, None if packed & 1 else value)
-            key = next(waiting, None)
-        left -= 1
-        if left == 0:
-            return found
-    while key is not None:
-        found[key] = None
-        key = next(waiting, None)
+    found: dict[bytes, Version] = {}
+    end, at = b"v" + run[-1] + _AFTER_OLDEST, b""
+    pair: Pair | None = None
+    for key in run:
+        if at < key:
+            pair = reader.first(b"v" + key, end)
+            if pair is None:
+                break
+            at = pair[0][1:-8]
+        if at == key and pair is not None:
+            packed = _TOP - _unpack_u64(pair[0][-8:])[0]
+            found[key] = Version(key, packed >> 1, None if packed & 1 else pair[1])
     return found
 
 

@@ -7,16 +7,58 @@ may be deleting that. ON CONFLICT locks the row that it meets as the statement s
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.errors import serialization_failure
+from shardforge.ids import Timestamp
+from shardforge.storage.damage import DamageError
 from shardforge.txn.locks import LockStrength
+from shardforge.txn.participant import Participant
 from shardforge.txn.reads import newest_settled
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
+
+
+def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequence[bytes]) -> bool:
+    """Lock keys for new rows at once, if none has a row or a holder; else do nothing and return False.
+
+    It takes all or none: two statements that lock the same keys in the same order must not deadlock.
+    """
+    locks, shard_of = transaction.locks, coordinator.router.shard_of
+    if locks.has_any(keys):  # what it has written is among them
+        return False
+    shards: dict[Participant, list[bytes]] = {}
+    for key in keys:
+        shards.setdefault(shard_of(key), []).append(key)
+    deleted: dict[bytes, int] = {}
+    for participant, wanted in shards.items():
+        try:
+            found = participant.deletions(wanted) if participant.locks.are_free(wanted) else None
+        except DamageError:
+            found = None
+        if found is None:
+            return False
+        deleted.update(found)
+    if (
+        deleted
+        and transaction.isolation is not Isolation.READ_COMMITTED
+        and max(deleted.values()) > transaction.snapshot
+    ):
+        return False
+    for participant, wanted in shards.items():
+        participant.locks.acquire_all(wanted, transaction.id, LockStrength.UPDATE)
+        term = participant.replica.led_term
+        held = HeldLock(LockStrength.UPDATE, Timestamp(0), participant, term)
+        for key in wanted:
+            version = deleted.get(key, 0)
+            if version != held.version:
+                held = HeldLock(LockStrength.UPDATE, Timestamp(version), participant, term)
+            locks[key] = held
+    return True
 
 
 async def lock_existing(
@@ -28,9 +70,8 @@ async def lock_existing(
         return absent
     [locked] = await transaction.lock([key], strength, WaitPolicy.SKIP)
     if not locked.granted:
-        if (await newest_settled(coordinator.router, key))[
-            1
-        ] is None and transaction.isolation is Isolation.READ_COMMITTED:
+        _, value = await newest_settled(coordinator.router, key)
+        if value is None and transaction.isolation is Isolation.READ_COMMITTED:
             return absent
         [locked] = await transaction.lock([key], strength, WaitPolicy.BLOCK)
     if locked.value is not None:
@@ -98,4 +139,4 @@ def _weaken(transaction: Transaction, key: bytes, strength: LockStrength) -> Non
     held = transaction.locks[key]
     if held.strength > strength:
         held.participant.locks.downgrade(key, transaction.id, strength)
-        transaction.locks[key] = held._replace(strength=strength)
+        transaction.locks[key] = HeldLock(strength, held.version, held.participant, held.term)

@@ -133,13 +133,14 @@ class LockTable:
         row.holders[txn] = strength
         return True
 
-    def acquire_all(self, keys: Sequence[bytes], txn: TxnId, strength: LockStrength) -> bool:
-        """Take locks on keys that nobody holds; if somebody holds one, change nothing and return False."""
-        if self._rows.has_any(keys):
-            return False
+    def are_free(self, keys: Sequence[bytes]) -> bool:
+        """Whether nobody holds any of the keys."""
+        return not self._rows.has_any(keys)
+
+    def acquire_all(self, keys: Sequence[bytes], txn: TxnId, strength: LockStrength) -> None:
+        """Take locks on keys that `are_free`."""
         self._last = (txn, strength)
         self._rows.set_all(keys, self._last)
-        return True
 
     def enqueue(self, key: bytes, txn: TxnId, strength: LockStrength, on_grant: Callable[[], None]) -> Waiter:
         """Queue a request that `acquire` has just refused."""

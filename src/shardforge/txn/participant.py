@@ -12,7 +12,7 @@ visible pending commit was open when they were called, which is the caller's dut
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -47,7 +47,7 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 from shardforge.txn.bulk import fragments
-from shardforge.txn.locks import LockStrength, LockTable
+from shardforge.txn.locks import LockTable
 
 PLACE_BYTES: Final = 11
 """Keys of one bucket, table and index have these bytes in common (see `keys`)."""
@@ -128,7 +128,6 @@ async def _version_at(view: Snapshot, key: bytes, timestamp: int) -> mvcc.Versio
     return mvcc.version_at(view, key, timestamp)
 
 
-_UNKNOWN: Final = mvcc.Version(b"", 0, None)
 INTENTS_DRAINED: Final = 10_000
 """A transaction with more of them in a shard is not waited for while other commits stand still."""
 
@@ -309,27 +308,38 @@ class Participant:
         if outline is None:
             return
         for run in _runs([key for key in keys if cache.get(key) is None]):
-            for key, found in mvcc.newest_of_run(outline, run).items():
-                if found is None or not is_stub(found.value):
-                    entry = ABSENT if found is None else (found.timestamp, found.value)
-                    cache.fill(key, entry, cache.writes)
+            versions = mvcc.newest_of_run(outline, run)
+            for key in run:
+                found = versions.get(key)
+                if found is None:
+                    cache.fill(key, ABSENT, cache.writes)
+                elif not is_stub(found.value):
+                    cache.fill(key, (found.timestamp, found.value), cache.writes)
 
-    def lock_new(self, keys: Sequence[bytes], txn: TxnId, strength: LockStrength) -> Collection[bytes]:
-        """Lock many keys that are hardly ever there: those that are locked. The others need a closer look.
+    def deletions(self, keys: Sequence[bytes]) -> dict[bytes, int] | None:
+        """When the rows of keys for new ones were deleted, as far as they had any.
 
-        What is locked has no version here, and no commit under way.
+        None: a key has a row or a commit under way, or that cannot be told at once.
         """
-        outline, by_key = self._outline, self.pending.by_key
-        if outline is None or not self.replica.led_term or by_key.has_any(keys):
-            return ()
-        free: list[bytes] = []
-        for run in _runs(keys):
-            if mvcc.has_versions(outline, run[0], run[-1]):
-                known = mvcc.newest_of_run(outline, run)
-                free += [key for key in run if known.get(key, _UNKNOWN) is None]
-            else:
-                free += run
-        return free if self.locks.acquire_all(free, txn, strength) else ()
+        cache, outline = self._cache, self._outline
+        if outline is None or not self.replica.led_term or self.pending.by_key.has_any(keys):
+            return None
+        deleted: dict[bytes, int] = {}
+        unknown: list[bytes] = []
+        for key in keys:
+            entry = cache.get(key)
+            if entry is None:
+                unknown.append(key)
+            elif entry[1] is not None:
+                return None
+            elif entry[0]:
+                deleted[key] = entry[0]
+        for run in _runs(unknown):
+            for key, found in mvcc.newest_of_run(outline, run).items():
+                if found.value is not None:
+                    return None
+                deleted[key] = found.timestamp
+        return deleted
 
     def read_now(self, key: bytes, timestamp: Timestamp) -> bytes | None:
         """The value in the engine as of `timestamp`."""

@@ -11,8 +11,8 @@ lock (`blind` writes are index entries, which their row's lock protects).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError, TransactionError, serialization_failure
@@ -26,7 +26,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import Streamed, load, stream
-from shardforge.txn.conditional_locks import lock_existing, lock_proposed, staying_row
+from shardforge.txn.conditional_locks import lock_existing, lock_proposed, lock_vacant, staying_row
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
 from shardforge.txn.reads import (
@@ -319,23 +319,11 @@ class Transaction:
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
-        shards: dict[Participant, list[bytes]] = {}
-        shard_of, locks, strength = self._coordinator.router.shard_of, self.locks, LockStrength.UPDATE
-        for key in keys:
-            shards.setdefault(shard_of(key), []).append(key)
-        left: list[bytes] = []
-        for participant, wanted in shards.items():
-            new: Collection[bytes] = ()
-            if not locks.has_any(wanted):  # what it has written is among them
-                with suppress(DamageError):
-                    new = participant.lock_new(wanted, self.id, strength)
-            held = HeldLock(strength, Timestamp(0), participant, participant.replica.led_term)
+        if lock_vacant(self, self._coordinator, keys):
             if self._savepoints:
-                self.lock_log += [(key, None) for key in new]
-            locks.set_all(new, held)
-            if len(new) < len(wanted):
-                left += [key for key in wanted if locks.get(key) is not held]
-        found = await self.lock(left, strength, WaitPolicy.NEW) if left else ()
+                self.lock_log += [(key, None) for key in keys]
+            return {}
+        found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
     def lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
@@ -470,22 +458,22 @@ class Transaction:
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Buffer a write. `blind`: an index entry, protected by the lock on its row."""
         self._check_write(key, blind=blind)
+        self._check_value(key, value)
+        self.writes.set(key, value)
+
+    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Buffer writes and deletions, all or none. Their keys are locked, or protected as `put`'s blind ones are."""
+        for key, value in writes:
+            self._check_write(key, blind=True)
+            if value is not None:
+                self._check_value(key, value)
+        self.writes.set_all(writes)
+
+    def _check_value(self, key: bytes, value: bytes) -> None:
         if self._coordinator.full and key < META_START:
             self._coordinator.check_room()
         if len(value) > ROW_BYTES_MAX:
             raise QueryError(f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}", "54000")
-        self.writes.set(key, value)
-
-    def put_new(self, writes: Sequence[tuple[bytes, bytes]]) -> None:
-        """Buffer writes of keys that `lock_new` has locked, or that nobody else can know."""
-        assert self._open, "the transaction has ended"
-        coordinator = self._coordinator
-        size = sum([len(value) for _, value in writes])
-        if self.read_only or coordinator.full or coordinator.frozen or size > ROW_BYTES_MAX:
-            for key, value in writes:
-                self.put(key, value, blind=True)
-        else:
-            self.writes.add(writes)
 
     async def load(self, keys: Sequence[bytes], source: Source) -> None:
         """Let COMMIT write new rows, which `source` has; `keys`: theirs, which are locked, and their entries'.

@@ -109,12 +109,8 @@ class WriteBuffer:
         else:
             size -= 0 if before is None else len(before)
         size += self._size
-        if size > self._granted:
-            missing = size - self._granted
-            if value is not None and len(value) > self._largest:
-                self._largest = len(value)
-            self._memory.take(missing + GRANT_BYTES)
-            self._granted += missing + GRANT_BYTES
+        if size > self._granted and self._grant(size) and value is not None and len(value) > self._largest:
+            self._largest = len(value)
         self._size = size
         if self._undo is not None:
             self._undo.append((key, known, before))
@@ -127,33 +123,43 @@ class WriteBuffer:
         values[key] = value
         self.changes += 1
 
-    def add(self, writes: Sequence[tuple[bytes, bytes]]) -> None:
-        """Buffer writes of keys that were not written before, or are counted twice. Raises QueryError 53200."""
+    def set_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Buffer writes, all or none. Raises QueryError 53200."""
+        size = largest = 0
+        for key, value in writes:
+            length = 0 if value is None else len(value)
+            size += WRITE_BYTES + len(key) + length
+            if length > largest:
+                largest = length
+        if self._grant(self._size + size) and largest > self._largest:
+            self._largest = largest
+        values = self.values
         hides = bool(self._around or self._views) or self.hidden is not None
-        if hides or self._undo is not None or self._ordered is not None:
+        if hides or self._undo is not None or self._ordered is not None or values.has_any([key for key, _ in writes]):
             for key, value in writes:
                 self.set(key, value)
             return
-        self._grow(sum([WRITE_BYTES + len(key) + len(value) for key, value in writes]))
-        values = self.values
         for key, value in writes:
             values[key] = value
+        self._size += size
         self.changes += 1
 
     def keep(self, keys: Collection[bytes]) -> None:
         """Count keys whose values a file keeps until the commit. Raises QueryError 53200."""
         size = len(keys) * STREAMED_BYTES + sum(map(len, keys))
-        self._grow(size)
+        self._grant(self._size + size)
+        self._size += size
         self._kept += size
         self.changes += 1
 
-    def _grow(self, size: int) -> None:
-        size += self._size
-        if size > self._granted:
-            missing = size - self._granted
-            self._memory.take(missing + GRANT_BYTES)
-            self._granted += missing + GRANT_BYTES
-        self._size = size
+    def _grant(self, size: int) -> bool:
+        """Have room for so many bytes in all; whether that took more memory. Raises QueryError 53200."""
+        if size <= self._granted:
+            return False
+        more = size - self._granted + GRANT_BYTES
+        self._memory.take(more)
+        self._granted += more
+        return True
 
     @property
     def large(self) -> bool:

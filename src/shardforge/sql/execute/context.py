@@ -231,6 +231,12 @@ class Run:
             self.written[key] = None
         self.transaction.put(key, value, blind=blind)
 
+    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Write or delete keys that are locked, or that need no lock."""
+        if self.written is not None:
+            self.written.set_all([key for key, _ in writes], None)
+        self.transaction.put_all(writes)
+
     def delete(self, key: bytes, *, blind: bool = False) -> None:
         """Delete a key."""
         if self.written is not None:

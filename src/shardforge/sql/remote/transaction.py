@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec.msgpack import Decoder
 
-from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
+from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.router import Router
@@ -45,7 +45,6 @@ from shardforge.txn.reads import Chunk
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.standby import FixedOracle, NoGarbage, NoLease
-from shardforge.txn.transaction import ROW_BYTES_MAX
 from shardforge.txn.writes import WriteBuffer, WriteMemory
 
 TOLD_MAX: Final = 4_000
@@ -438,23 +437,31 @@ class RemoteTransaction(Transaction):
 
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Buffer a write. `blind`: of an index entry, or of a row that nobody else can know."""
-        if len(value) > ROW_BYTES_MAX:
-            raise QueryError(f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}", "54000")
+        self._check_value(key, value)
         self._write(key, value, blind=blind)
 
-    def put_new(self, writes: Sequence[tuple[bytes, bytes]]) -> None:
+    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """See `Transaction`."""
+        self._check_open()
         for key, value in writes:
-            self.put(key, value)
+            if value is not None:
+                self._check_value(key, value)
+        self.writes.set_all(writes)
+        self.changes = True
+        for key, _ in writes:
+            self._untold[key] = True
 
     def delete(self, key: bytes, *, blind: bool = False) -> None:
         """Buffer a deletion; `blind` as for `put`."""
         self._write(key, None, blind=blind)
 
-    def _write(self, key: bytes, value: bytes | None, *, blind: bool) -> None:
+    def _check_open(self) -> None:
         assert self._open, "the transaction has ended"
         if self.read_only:
             raise TransactionError("cannot write in a read-only transaction", "25006")
+
+    def _write(self, key: bytes, value: bytes | None, *, blind: bool) -> None:
+        self._check_open()
         self.writes.set(key, value)
         self.changes = True
         self._untold[key] = blind

@@ -18,13 +18,14 @@ from typing import Any
 from shardforge.errors import QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
-from shardforge.scheduler.yielding import preemptible
+from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.literal_rows import is_long_change, marked
+from shardforge.sql.parse.statements import LONG_TEXT
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
@@ -94,6 +95,8 @@ class Session(SessionState):
         plans, where = self.instance.plans, self.where()
         found = plans.get((text, tuple(declared_types), where))
         if found is None and not declared_types:
+            if len(text) > LONG_TEXT and is_long_change(text):
+                takes_long()  # or its first rows would be read twice
             short = marked(text) if is_long_change(text) else None
             if short is None:
                 found = parameterize.find(plans, text, where, self.settings)

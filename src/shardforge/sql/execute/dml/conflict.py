@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/executor/nodeModifyTable.c (ExecInsert, ExecO
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
@@ -18,8 +19,9 @@ from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, tables_of
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
-from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.dml.target import ORDERED_ROWS_MAX, Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -159,6 +161,14 @@ class Conflict:
             policies = tests_of(node.updated, target.writer.layout, compiler, target.rules.shown)
             self.updater = Updater(target, frozenset(dict(clause.assignments)), Tests(policies, options))
             self.updater.may_move = False
+        evaluated = [values for values in (node.where, node.assigned) if values is not None]
+        self._are_apart = (
+            node.change.partitions is None
+            and not (node.change.within or target.fires or target.deferrable.any)
+            and all(tests is None for tests in (node.met, node.updated, options))
+            and not any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
+        )
+        """Whether rows with different keys cannot tell in which order they are inserted and updated."""
 
     def _arbiters_of(self, row: Row, run: Run) -> _Arbiters:
         partition = self._target.of_row(row, run) if isinstance(self._target, PartitionedTarget) else None
@@ -175,6 +185,10 @@ class Conflict:
         taken = await self._taken([key for each in wanted for key in each], run)
         done: list[tuple[Row, Row]] = []
         touched: set[bytes] = set() if updater is None else run.memo.setdefault(self, set())
+        if self._are_apart and len(rows) > ORDERED_ROWS_MAX:
+            stored = await self._together(rows, wanted, taken, touched, run)
+            if stored is not None:
+                return [(row, (*sources[offset], xmax)) for offset, row, xmax in stored]
         inserted: set[bytes] = set()
         for offset, (row, source, arbiters, own) in enumerate(zip(rows, sources, found, wanted, strict=True)):
             stale = offset > 0 and (updater is not None or not inserted.isdisjoint(own))
@@ -194,6 +208,88 @@ class Conflict:
                     touched.add(arbiters.row_key(updated))
                     done.append((updated, (*source, 1)))
         return done
+
+    async def _together(
+        self,
+        rows: Sequence[Row],
+        wanted: Sequence[list[bytes]],
+        taken: dict[bytes, bytes],
+        touched: set[bytes],
+        run: Run,
+    ) -> list[tuple[int, Row, int]] | None:
+        """Insert all new rows, and then update the others: (offset, stored row, xmax) in the order of the rows.
+
+        None, and nothing is written, where one row depends on another or an update fails: they go one by one then.
+        """
+        arbiters, updater = self._arbiters_of(rows[0], run), self.updater
+        new: list[int] = []
+        met: dict[bytes, int] = {}
+        proposed: set[bytes] = set()
+        for offset, own in enumerate(wanted):
+            existing = arbiters.existing(own, taken)
+            if not proposed.isdisjoint(own):
+                if updater is not None:
+                    return None
+            elif existing is None:
+                proposed.update(own)
+                new.append(offset)
+            elif updater is not None:
+                if existing in met or existing in touched or existing in (run.written or ()):
+                    return None
+                met[existing] = offset
+        changes = [] if updater is None else await self._changes(updater, arbiters, met, rows, taken, run)
+        if changes is None:
+            return None
+        if new:
+            keys = await self._inserter.store([rows[offset] for offset in new], run)
+            touched.update(keys)
+        if updater is not None and changes:
+            await self._target.update(changes, updater.assigned, run)
+            touched.update([change.key for change in changes])
+        stored = [(offset, rows[offset], 0) for offset in new]
+        stored += [(met[change.key], change.new or (), 1) for change in changes]
+        return sorted(stored, key=itemgetter(0))
+
+    async def _changes(
+        self,
+        updater: Updater,
+        arbiters: _Arbiters,
+        met: Mapping[bytes, int],
+        rows: Sequence[Row],
+        taken: dict[bytes, bytes],
+        run: Run,
+    ) -> list[Changed] | None:
+        """The completed updates of the rows that were met; None if one fails, or changes a unique key."""
+        assert self._values is not None, "it is DO UPDATE"
+        named = [key for key in met if key not in taken]  # by an entry of another index
+        held = await run.transaction.lock(named, LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
+        stored = taken | {lock.key: lock.value for lock in held if lock.value is not None}
+        hidden = run.transaction.writes.hidden or ()
+        if any(key not in stored or key in hidden for key in met):
+            return None
+        combined = [(*arbiters.decode(stored[key]), *rows[offset], key) for key, offset in met.items()]
+        width, target = len(rows[0]), self._target
+        try:
+            if self._where is not None:
+                verdicts = await self._where.of(combined, run)
+                combined = [row for row, (holds,) in zip(combined, verdicts, strict=True) if holds is True]
+            assigned = await self._values.of(combined, run)
+            new = [self._assign(row[:width], values) for row, values in zip(combined, assigned, strict=True)]
+            completed = zip(combined, await updater.completed(new, run), strict=True)
+            changes = [Changed(row[-1], row[:width], made) for row, made in completed]
+            stay = all(target.keeps_keys(old or (), made or (), updater.assigned, run) for _, old, made in changes)
+        except QueryError as error:
+            if error.sqlstate.startswith(_INTERRUPTIONS):
+                raise
+            run.failed = None
+            return None
+        return changes if stay else None
+
+    def _assign(self, old: Row, assigned: Row) -> Row:
+        values = list(old)
+        for place, value in zip(self._places, assigned, strict=True):
+            values[place] = value
+        return tuple(values)
 
     async def _taken(self, keys: Sequence[bytes], run: Run) -> dict[bytes, bytes]:
         """Lock what is free of the keys, and for DO UPDATE what is not; what is stored under the latter."""
@@ -216,10 +312,7 @@ class Conflict:
         if self._met is not None:
             await self._met.check(combined, run)
         [assigned] = await self._values.of(combined, run)
-        values = list(old)
-        for place, value in zip(self._places, assigned, strict=True):
-            values[place] = value
-        return await updater.one(Changed(key, old, tuple(values)), run)
+        return await updater.one(Changed(key, old, self._assign(old, assigned)), run)
 
     async def _holds(self, where: RowValues, combined: Sequence[Row], run: Run) -> bool:
         """Whether the WHERE of DO UPDATE holds."""

@@ -5,12 +5,11 @@ A row is decoded only where something looks at its values: conditions, foreign k
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Protocol
 
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
-from shardforge.sql.execute.constraints.basic import unique_violation
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import NewKeys
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.txn.bulk.loaded import Source
@@ -64,46 +63,20 @@ class EncodedInsert:
         """Insert them. Raises: 23505, 23514 and others; `run.failed` is then the offset of the row."""
         target, keys = self._target, portion.keys
         values = self._values(portion, run)
-        made = [
-            (entry, key)
-            for index in self._indexes
-            for key, row in zip(keys, values, strict=True)
-            for entry in index.entries(row, run)
-        ]
-        wanted = [] if self._numbered else list(keys)
-        wanted += [key for key, _ in portion.unique]
-        wanted += [entry.key for entry, _ in made if entry.unique]
-        if wanted:
-            taken = await run.transaction.lock_new(wanted)
-            if taken or len(set(wanted)) < len(wanted):
-                raise self._conflict(portion, taken, run)
-        writes = [(entry.key, row_key) for entry, row_key in made]
+        new = NewKeys([] if self._numbered else list(keys))
+        new.unique += [key for key, _ in portion.unique]
+        for index in self._indexes:
+            index.add_entries(values, keys, run, new)
+        await target.claim(new.unique, map(target.writer.decode, portion.rows), run, numbered=self._numbered)
+        plain = (portion.unique, portion.others)
         if self._source is None:
-            writes += [(key, keys[place]) for entries in (portion.unique, portion.others) for key, place in entries]
-            writes += zip(keys, portion.rows, strict=True)
+            new.writes += [(key, keys[place]) for entries in plain for key, place in entries]
+            new.writes += zip(keys, portion.rows, strict=True)
         else:
-            entries = [key for entries in (portion.unique, portion.others) for key, _ in entries]
-            await run.transaction.load(keys + entries, self._source)
-        run.transaction.put_new(writes)
+            await run.transaction.load(keys + [key for entries in plain for key, _ in entries], self._source)
+        run.put_all(new.writes)
         run.exec.usage.of(target.table.id).inserted += len(keys)
         if self._followed:
             await target.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, values, strict=True)], run)
             if target.triggers is not None:
                 target.triggers.capture(INSERT, run, new=values)
-
-    def _conflict(self, portion: Portion, taken: Collection[bytes], run: Run) -> Exception:
-        """The error for the first row that has a key of another one."""
-        target, writer = self._target, self._target.writer
-        seen = set(taken)
-        for offset, (key, stored) in enumerate(zip(portion.keys, portion.rows, strict=True)):
-            run.failed, row = offset, writer.decode(stored)
-            if not self._numbered:
-                if key in seen:
-                    return unique_violation(target.change, writer, target.table.indexes[0], row, run)
-                seen.add(key)
-            for entry in writer.entries(row, run):
-                if entry.unique:
-                    if entry.key in seen:
-                        return target.conflict(row, entry, run)
-                    seen.add(entry.key)
-        raise AssertionError("a key was taken, or came twice")

@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -34,6 +34,14 @@ class Entry(NamedTuple):
 
     key: bytes
     unique: bool
+
+
+class NewKeys:
+    """The writes of new rows and their entries, and those of their keys that no other row may have."""
+
+    def __init__(self, unique: list[bytes]) -> None:
+        self.unique = unique
+        self.writes: list[tuple[bytes, bytes | None]] = []
 
 
 def row_codec(table: Table) -> RowCodec:
@@ -157,6 +165,14 @@ class IndexWriter:
             for term in dict.fromkeys(terms(value))
         ]
 
+    def add_entries(self, rows: Sequence[Row], keys: Sequence[bytes], ctx: Any, new: NewKeys) -> None:
+        """Add the entries of new rows, which have these keys."""
+        for offset, row in enumerate(rows):
+            for entry in self.entries(row, ctx):
+                new.writes.append((entry.key, keys[offset]))
+                if entry.unique:
+                    new.unique.append(entry.key)
+
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""
         return self._shown(row, ctx)  # type: ignore[no-any-return]
@@ -222,6 +238,17 @@ class RowWriter:
             return lambda row: encode(pick(row), ())
         shard = picker([self.position[attnum] for attnum in space.shard_key])
         return lambda row: encode(pick(row), shard(row))
+
+    def new_keys(self, rows: Sequence[Row], keys: list[bytes], ctx: Any, *, numbered: bool) -> NewKeys:
+        """All that is stored for new rows. `numbered`: their keys are row numbers that nobody else has."""
+        new = NewKeys([] if numbered else keys.copy())
+        for index in self.indexes:
+            index.add_entries(rows, keys, ctx, new)
+        for offset, row in enumerate(rows):
+            if offset and len(row) > WIDE_ROW:
+                yield_point()
+            new.writes.append((keys[offset], self.encode(row)))
+        return new
 
     def entries(self, row: Row, ctx: Any) -> list[Entry]:
         """The row's entries in every index but the primary."""

@@ -7,12 +7,12 @@ own: the row's protects them. Nor does a row whose key is a number that was draw
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct, key_set, table_for
-from shardforge.scheduler.yielding import WIDE_ROW, each, yield_point
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Index, Trigger
 from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
@@ -72,38 +72,35 @@ class Target:
 
         Raises: 23505; `run.failed` is then the offset of the row.
         """
-        writer = self.writer
         run.exec.usage.of(self.table.id).inserted += len(rows)
-        keys = [writer.row_key(row) for row in rows]
-        if writer.indexes:
-            entries = [writer.entries(row, run) for row in rows]
-        else:
-            entries = [[] for _ in rows]
-        wanted = [e.key for found in entries for e in found if e.unique]
-        if not numbered:
-            wanted = keys + wanted
-        taken = await self.taken(wanted, run) if wanted else {}
-        new: set[bytes] = set()
-        encode, put = writer.encode, run.put
-        for offset, (row, key, found) in enumerate(zip(rows, keys, entries, strict=True)):
-            if offset and len(row) > WIDE_ROW:
-                yield_point()
-            if not numbered:
-                if taken.get(key) is not None or key in new:
-                    run.failed = offset
-                    raise unique_violation(self.change, writer, self.table.indexes[0], row, run)
-                new.add(key)
-            for entry in found:
-                if entry.unique:
-                    if taken.get(entry.key) is not None or entry.key in new:
-                        run.failed = offset
-                        raise self.conflict(row, entry, run)
-                    new.add(entry.key)
-                put(entry.key, key, blind=not entry.unique)
-            put(key, encode(row), blind=numbered)
+        keys = list(map(self.writer.row_key, rows))
+        new = self.writer.new_keys(rows, keys, run, numbered=numbered)
+        await self.claim(new.unique, rows, run, numbered=numbered)
+        for some in parts(new.writes):  # rows may have thousands of entries
+            run.put_all(some)
         if self.is_followed:
             await self.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         return keys
+
+    async def claim(self, unique: list[bytes], rows: Iterable[Row], run: Run, *, numbered: bool) -> None:
+        """Lock the unique keys of new rows. The rows are looked at only to explain a duplicate.
+
+        Raises: 23505; `run.failed` is then the offset of the first row that has another's key.
+        """
+        if not unique:
+            return
+        taken = await run.transaction.lock_new(unique)
+        if not taken and len(set(unique)) == len(unique):
+            return
+        seen = set(taken)
+        for offset, row in enumerate(rows):
+            own = [] if numbered else [self.writer.row_key(row)]
+            for key in own + [entry.key for entry in self.writer.entries(row, run) if entry.unique]:
+                if key in seen:
+                    run.failed = offset
+                    raise unique_violation(self.change, self.writer, self.index_of(row, key, run), row, run)
+                seen.add(key)
+        raise AssertionError("a key was taken, or came twice")
 
     async def taken(self, keys: Sequence[bytes], run: Run) -> Mapping[bytes, bytes]:
         """Lock keys for writing; what is stored under those that exist."""
@@ -115,10 +112,6 @@ class Target:
         found = table_for(len(held))
         found.update((lock.key, lock.value) for lock in each(held) if lock.value is not None)
         return found
-
-    def conflict(self, row: Row, entry: Entry, run: Run) -> Exception:
-        """The error for a unique index entry that is another row's."""
-        return unique_violation(self.change, self.writer, self.index_of(row, entry.key, run), row, run)
 
     def index_of(self, row: Row, key: bytes, run: Run) -> Index:
         """The index in which a row has an entry under this key."""
@@ -153,6 +146,16 @@ class Target:
         columns = [reference.key.columns for reference in change.references]
         columns += [referencing.key.target_columns for referencing in change.referencing]
         return all(attnums.isdisjoint(ids) for ids in columns)
+
+    def keeps_keys(self, old: Row, new: Row, assigned: frozenset[int], ctx: Any) -> bool:
+        """Whether an update of these columns leaves a row's key and its unique entries as they are."""
+        attnums = self.affected(assigned).changed
+        if self._moves(attnums) and self.writer.row_key(old) != self.writer.row_key(new):
+            return False
+        for index in self._touched(attnums, moves=False):
+            if index.index.unique and index.old_entries(old, ctx) != index.entries(new, ctx):
+                return False
+        return True
 
     def _moves(self, attnums: frozenset[int]) -> bool:
         """Whether the row's key may change with these columns."""
@@ -257,7 +260,7 @@ class Target:
         for entry, _, row in each(added):
             if entry.unique:
                 if (entry.key in taken and entry.key not in gone) or entry.key in new:
-                    raise self.conflict(row, entry, run)
+                    raise unique_violation(self.change, self.writer, self.index_of(row, entry.key, run), row, run)
                 new[entry.key] = None
         for gone_keys in portions(removed):
             for key, locked in gone_keys:
