@@ -475,6 +475,11 @@ class Conversation:
         outcome = self.session.run_now(prepared, ())
         if outcome is None:
             return False
+        if prepared.kind != "select":
+            return yielding.begun(self._answer_with, outcome)  # a change must not run again
+        return self._answer_with(outcome)
+
+    def _answer_with(self, outcome: Outcome) -> bool:
         output = self.output
         if outcome.columns is not None:
             output.add_rows(outcome.rows or (), output.shape(outcome.columns, ()), described=True)

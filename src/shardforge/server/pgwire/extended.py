@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import begun
 from shardforge.server.formats import REMEMBERED_MAX, Decoder, ParameterDecoder, decoded
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
@@ -78,7 +79,7 @@ class Template:
 class Portal:
     """A bound statement, or a cursor of DECLARE as the protocol sees it."""
 
-    __slots__ = ("cursor", "formats", "params", "prepared", "ran", "shape", "tag")
+    __slots__ = ("cursor", "failure", "formats", "params", "prepared", "ran", "shape", "tag")
 
     def __init__(
         self,
@@ -98,6 +99,8 @@ class Portal:
         """The cursor over its rows: from the beginning if it is named, else once a portion is asked for."""
         self.ran = False
         """Whether it has run other than through its cursor."""
+        self.failure: Exception | None = None
+        """Why the row of a change that has run at once could not be sent. `Extended.execute` raises it."""
         self.tag = ""
         """Its command tag, where that does not say how many rows there were."""
 
@@ -309,14 +312,26 @@ class Extended:
             return False
         output = self.output
         if outcome.rows:
-            assert prepared.columns is not None, "a SELECT has columns"
-            output.add_rows(outcome.rows, self._shape(portal, prepared.columns))
+            self._add_now(portal, prepared, outcome.rows)
         portal.ran = True
         if rows_max and outcome.rows and len(outcome.rows) == rows_max:  # who has got as many is not told the end
             output.add(backend.PORTAL_SUSPENDED)
         else:
             output.complete(outcome.tag)
         return True
+
+    def _add_now(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
+        """Queue the rows of `execute_now`. If that fails or takes long, a query may run again, but not a change."""
+        assert prepared.columns is not None, "rows have columns"
+        if prepared.kind == "select":
+            self.output.add_rows(rows, self._shape(portal, prepared.columns))
+            return
+        portal.ran = True
+        try:
+            begun(self.output.add_rows, rows, self._shape(portal, prepared.columns))
+        except Exception as error:
+            portal.failure = error
+            raise
 
     def is_brief(self, name: str) -> bool:
         """Whether running the portal computes next to nothing, however long it waits: a COMMIT, a change of one row."""
@@ -332,6 +347,9 @@ class Extended:
         """Run a portal, or take its next rows. Returns a COPY for the connection to carry out."""
         portal, output, session = self.portal(name), self.output, self.session
         prepared = portal.prepared
+        if portal.failure is not None:
+            failure, portal.failure = portal.failure, None
+            raise failure
         if prepared is None and (portal.cursor is None or not portal.cursor.columns):
             output.add(backend.EMPTY_QUERY)
             return None

@@ -6,6 +6,7 @@ Source: PostgreSQL 15, section 43.12.2.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
@@ -15,6 +16,7 @@ Notice: TypeAlias = Callable[[str, str, str], None]
 """Takes a severity, a SQLSTATE and a message."""
 
 
+@lru_cache(maxsize=16)
 def checks_in(value: str) -> tuple[str, ...]:
     """The checks that a value of these settings names. Raises: ValueError."""
     names = tuple(name.strip() for name in value.lower().split(","))
@@ -27,7 +29,8 @@ def checks_in(value: str) -> tuple[str, ...]:
 
 def is_on(settings: Any, check: str) -> bool:
     """Whether a check raises an error or warns."""
-    return any(check in checks_in(settings.get(name)) for name in ("plpgsql.extra_errors", "plpgsql.extra_warnings"))
+    errors, warnings = settings.get("plpgsql.extra_errors"), settings.get("plpgsql.extra_warnings")
+    return check in checks_in(errors) or check in checks_in(warnings)
 
 
 def extra_check(settings: Any, notice: Notice, check: str, finding: QueryError) -> None:

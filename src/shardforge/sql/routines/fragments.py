@@ -55,7 +55,7 @@ class Query:
     statement: Statement
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False)
 class Rows:
     """The result of a statement. `count`: how many rows it returned or changed."""
 
@@ -198,8 +198,9 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
         most = 0
     elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
         most = 0  # nobody can tell that they are read at once
-    run = partial(frame.host.run, wanted=most) if most else frame.host.run
-    outcome = await run_undescribed(run, prepared, params)
+    outcome = frame.host.run_now(prepared, params)
+    if outcome is None:
+        outcome = await run_undescribed(partial(frame.host.run, wanted=most, declined=True), prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     if outcome.batches is None:

@@ -47,6 +47,12 @@ from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Transaction
 
 
+def _changed(prepared: Prepared, rows: list[Row]) -> Outcome:
+    """The outcome of a change of one row at most."""
+    columns = prepared.columns
+    return Outcome(FEW_ROWS[prepared.kind][len(rows)], columns, None if columns is None else rows)
+
+
 class Session(SessionState):
     """One client's session. Not for use by two tasks at once."""
 
@@ -276,8 +282,8 @@ class Session(SessionState):
         if short is not None:
             return selected(prepared.columns, short.rows_now(transaction, context, params))
         assert one_row is not None, "it is one or the other"
-        count = None if transaction.writes.large else one_row.change_now(context, params)
-        return None if count is None else Outcome(FEW_ROWS[prepared.kind][count])
+        rows = None if transaction.writes.large else one_row.change_now(context, params)
+        return None if rows is None else _changed(prepared, rows)
 
     def _lock_tables_now(self, prepared: Prepared) -> bool:
         """As `locked`, if that needs no waiting and no DDL came first."""
@@ -332,9 +338,9 @@ class Session(SessionState):
         if prepared.kind == "select":
             return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted))
         if executable.one_row is not None:
-            count = await executable.one_row.change(context, params)
-            if count is not None:
-                return Outcome(FEW_ROWS[prepared.kind][count])
+            changed_row = await executable.one_row.change(context, params)
+            if changed_row is not None:
+                return _changed(prepared, changed_row)
         running = executable.run(context, params)  # one row's changes may be on no preemptible stack: `is_brief`
         changed = await (running if executable.one_row is None else preemptible(running))
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)

@@ -70,7 +70,7 @@ async def test_an_insert_that_waits_holds_none_of_its_later_keys() -> None:
         await run(first, "BEGIN")
         await run(first, "INSERT INTO t VALUES (1)")
         waiting = asyncio.create_task(run(second, "INSERT INTO t SELECT generate_series(1, 100)"))
-        while await run(first, "SELECT count(*) FROM pg_locks WHERE NOT granted") == [(0,)]:
+        while await run(first, "SELECT count(*) FROM pg_locks WHERE NOT granted") == [(0,)]:  # noqa: ASYNC110
             await asyncio.sleep(0)
         await run(first, "INSERT INTO t SELECT generate_series(2, 100)")
         await run(first, "ROLLBACK")

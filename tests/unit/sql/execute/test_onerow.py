@@ -8,15 +8,22 @@ from typing import Any
 
 import pytest
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.node import Node
+from shardforge.scheduler.yielding import takes_long
+from shardforge.server.pgwire.output import Output
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
+from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
 TABLES = """
 CREATE TABLE {t} (
     id int PRIMARY KEY, v int CHECK (v < 900), w int NOT NULL DEFAULT 7, twice int GENERATED ALWAYS AS (v * 2) STORED
 );
 CREATE TABLE {t}_log (v int, at timestamptz DEFAULT now());
+CREATE INDEX ON {t}_log (v);
+CREATE TABLE {t}_keyed (id int PRIMARY KEY, code int UNIQUE, v int);
+CREATE INDEX ON {t}_keyed ((v / 2)) WHERE code > 0;
 """
 STATEMENTS = (
     "INSERT INTO {t} (id, v) VALUES ($1, $2)",
@@ -28,6 +35,13 @@ STATEMENTS = (
     "DELETE FROM {t} WHERE id = $1",
     "DELETE FROM {t} WHERE id = $1 AND v > $2",
     "SELECT v, w, twice FROM {t} WHERE id = $1 AND v <> $2",
+    "UPDATE {t} SET v = $2 WHERE id = $1 RETURNING twice, 10 / v",
+    "INSERT INTO {t}_keyed VALUES ($1, nullif($2, 2), $1) RETURNING code + $2, tableoid IS NULL",
+    "UPDATE {t}_keyed SET code = nullif($2, 2) WHERE id = $1",
+    "UPDATE {t}_keyed SET v = $2 WHERE id = $1 RETURNING *",
+    "DELETE FROM {t}_keyed WHERE id = $1 RETURNING *",
+    "SELECT id FROM {t}_keyed WHERE code = $2 AND $1 < 9",
+    "SELECT id FROM {t}_keyed WHERE v / 2 = least($1, $2) AND code > 0 ORDER BY id",
 )
 CONTROL = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "ROLLBACK TO s")
 
@@ -48,7 +62,7 @@ async def outcome(session: Session, text: str, params: list[int], *, at_once: bo
     return result
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 async def test_at_once_is_as_by_the_operators(seed: int) -> None:
     rng = random.Random(seed)
     async with running_node() as node:
@@ -58,7 +72,7 @@ async def test_at_once_is_as_by_the_operators(seed: int) -> None:
                 await run(session, text)
         fast, slow = session_of(node), session_of(node)
         tags = set()
-        for _ in range(120):
+        for _ in range(200):
             params = []
             if fast.status == "E" and rng.random() < 0.7:
                 text = "ROLLBACK"
@@ -74,9 +88,9 @@ async def test_at_once_is_as_by_the_operators(seed: int) -> None:
             assert fast.status == slow.status
         await fast.close()
         await slow.close()
-        for of in ("", "_log"):
+        for of in ("", "_log", "_keyed"):
             rows = [await run(session, f"SELECT * FROM {t}{of}") for t in ("fast", "slow")]
-            kept = [sorted(row[:1] if of else row for row in found) for found in rows]
+            kept = [sorted(row[:1] if of == "_log" else row for row in found) for found in rows]
             assert kept[0] == kept[1]
         assert tags >= {"INSERT 0 1", "UPDATE 1", "DELETE 1"}
 
@@ -94,24 +108,25 @@ async def test_which_statements_run_at_once() -> None:
             await run(session, text)
         for text, expected in {
             "UPDATE p SET n = 1 WHERE id = 1": True,
-            "UPDATE p SET name = 'x' WHERE id = 1": False,  # an index entry moves
+            "UPDATE p SET name = 'x' WHERE id = 1": True,
             "UPDATE p SET id = 2 WHERE id = 1": False,
             "UPDATE p SET n = 1": False,
             "UPDATE p SET n = 1 WHERE id = ANY (ARRAY[1, 2])": False,
             "UPDATE p SET n = nextval('s') WHERE id = 1": False,
-            "UPDATE p SET n = 1 WHERE id = 1 RETURNING n": False,
+            "UPDATE p SET n = 1 WHERE id = 1 RETURNING n": True,
+            "UPDATE p SET n = 1 WHERE id = 1 RETURNING nextval('s')": False,
             "UPDATE c SET n = 1 WHERE id = 1": True,
             "UPDATE c SET p = 1 WHERE id = 1": False,  # a foreign key to check
             "DELETE FROM p WHERE id = 1": False,
-            "DELETE FROM c WHERE id = 1": False,
+            "DELETE FROM c WHERE id = 1": True,
             "DELETE FROM plain WHERE id = 1": True,
             "INSERT INTO plain VALUES (1, 2)": True,
             "INSERT INTO plain VALUES (1, 2), (3, 4)": False,
             "INSERT INTO plain VALUES (1, nextval('s'))": False,
             "INSERT INTO plain VALUES (1, 2) ON CONFLICT DO NOTHING": False,
-            "INSERT INTO plain VALUES (1, 2) RETURNING id": False,
+            "INSERT INTO plain VALUES (1, 2) RETURNING id": True,
             "INSERT INTO plain SELECT 1, 2": False,
-            "INSERT INTO p VALUES (1, 'x', 2)": False,
+            "INSERT INTO p VALUES (1, 'x', 2)": True,
             "INSERT INTO c VALUES (1, 1, 2)": False,
         }.items():
             prepared = session.prepare(text)
@@ -170,3 +185,29 @@ async def test_a_read_only_transaction_refuses() -> None:
         with pytest.raises(DatabaseError) as failed:
             await run(session, "SELECT v FROM t WHERE id = 1")
         assert failed.value.sqlstate == "25P02"
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_change_runs_once_whatever_becomes_of_its_row(monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
+    add_rows, failures = Output.add_rows, [QueryError("cannot be sent", "22P05")] * fails
+
+    def slow_or_failing(*arguments: Any, **options: Any) -> None:
+        takes_long()
+        if failures:
+            raise failures.pop()
+        add_rows(*arguments, **options)
+
+    async def test(node: Node) -> None:
+        session, update = session_of(node), "UPDATE t SET v = v + 1 WHERE id = 1 RETURNING v"
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+        await run(session, "INSERT INTO t VALUES (1, 0)")
+        await run(session, update)
+        monkeypatch.setattr(Output, "add_rows", slow_or_failing)
+        async with await Wire.connect(node) as wire:
+            answer = await wire.ask(parse(update), bind(), execute(rows=1), SYNC)
+            assert any("22P05" in message for message in answer) is fails
+            await wire.ask(query(update))
+        assert await run(session, "SELECT v FROM t") == [(2 if fails else 3,)]
+
+    with_node(test)

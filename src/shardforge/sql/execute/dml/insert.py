@@ -21,7 +21,7 @@ from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
-from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow
+from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
 from shardforge.sql.execute.fastpath.point import Parameters
 from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
 from shardforge.sql.execute.row_files import KeptRows
@@ -89,13 +89,17 @@ class RowMaker:
             made.append(tuple(pick((*row, *extra, None, number))))
         return made
 
-    def one_row(self, source: Function) -> OneRow | None:
-        """The way of one row of VALUES, when nothing but the row itself is to be stored and nothing may wait."""
+    def one_row(self, source: Function, returning: Returning | None) -> OneRow | None:
+        """The way of one row of VALUES, when nothing follows from it and nothing may wait."""
         target = self._target
-        if self._default_may_wait or target.writer.indexes or target.is_followed:
+        if self._default_may_wait or target.is_followed or not has_plain_entries(target.writer.indexes):
+            return None
+        if returning is not None and returning.single is None:
             return None
         numbered = self._storage_id if self.numbered else None
-        return InsertOne(source, self._defaults, self._pick, numbered, target)
+        return InsertOne(
+            source, self._defaults, self._pick, numbered, target, None if returning is None else returning.single
+        )
 
     def first_lock(self, source: Function) -> FirstLock | None:
         """The key of one row of VALUES, unless a default or a trigger has a part in it."""
@@ -150,8 +154,8 @@ class Insert(TableOperator):
         if single is not None:
             if node.change.partitions is None:
                 self.first_lock = self._maker.first_lock(single)
-            if self._conflict is None and self._returning is None and tests == NO_TESTS:
-                self.one_row = self._maker.one_row(single)
+            if self._conflict is None and tests == NO_TESTS:
+                self.one_row = self._maker.one_row(single, self._returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""

@@ -220,10 +220,6 @@ class PartitionedTarget(Target):
             found[partition].append(offset)
         return found.items()
 
-    def keeps_place(self, assigned: frozenset[int]) -> bool:
-        """See `Target`."""
-        return False
-
     def leaves_partition(self, change: Changed, ctx: Any) -> bool:
         """See `Target`."""
         partition = self.of_row(change.old or (), ctx)

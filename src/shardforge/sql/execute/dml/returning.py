@@ -15,8 +15,9 @@ from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.dml.partitions import PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Target
+from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.operators import GivenRows, Operator, chunks
-from shardforge.sql.execute.rows import project_function, row_function
+from shardforge.sql.execute.rows import may_wait, project_function, row_function
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
@@ -41,13 +42,16 @@ class Returning:
             if node.statement.row.get(TABLE_OID) in used:
                 self._partitioned = target
         self._plan: Operator | None = None
+        self.single: Function | None = None
+        """The function for one row, where that needs no plan and never has to wait."""
         if node.returning is not None:
             self._given = GivenRows(node.given)
             self._pick = picker([layout[column] for column in node.given])
             self._plan = compiler.compile_over(node.returning, self._given)
         else:
             self._project = project_function(expressions, layout)
-            self._row = row_function(expressions, layout)
+            if self._partitioned is None and not may_wait(expressions):
+                self.single = row_function(expressions, layout)
 
     async def rows(self, combined: list[Row], run: Run) -> list[Row]:
         """The result rows."""

@@ -139,13 +139,16 @@ class Target:
 
     def keeps_place(self, assigned: frozenset[int]) -> bool:
         """Whether an update of these columns concerns no other key than the row's: none that moves, no foreign key."""
-        attnums = self.affected(assigned).changed
-        if self._moves(attnums) or self._touched(attnums, moves=False):
-            return False
-        change = self.change
+        return self.only_entries(assigned) == []
+
+    def only_entries(self, assigned: frozenset[int]) -> list[IndexWriter] | None:
+        """The indexes that an update of these columns concerns; None if it concerns the row's key or a foreign key."""
+        attnums, change = self.affected(assigned).changed, self.change
         columns = [reference.key.columns for reference in change.references]
         columns += [referencing.key.target_columns for referencing in change.referencing]
-        return all(attnums.isdisjoint(ids) for ids in columns)
+        if change.partitions is not None or self._moves(attnums) or not all(map(attnums.isdisjoint, columns)):
+            return None
+        return self._touched(attnums, moves=False)
 
     def keeps_keys(self, old: Row, new: Row, assigned: frozenset[int], ctx: Any) -> bool:
         """Whether an update of these columns leaves a row's key and its unique entries as they are."""

@@ -25,7 +25,7 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
-from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey
+from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
 from shardforge.sql.execute.locking import Restart
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.scans import TableScanOperator
@@ -56,6 +56,13 @@ class LockedSource:
             self._table = TableScanOperator(source)
             if source.access.point and source.access.index.primary:
                 self.scan = self._table
+
+    def by_key(self, returning: Returning | None) -> TableScanOperator | None:
+        """The scan, if it finds one row at most and neither it nor RETURNING may have to wait."""
+        scan = self.scan
+        if scan is None or not scan.access.single or scan.may_wait:
+            return None
+        return scan if returning is None or returning.single is not None else None
 
     def first_lock(self) -> FirstLock | None:
         """The one row that there can be, where the parameters tell which."""
@@ -228,12 +235,12 @@ class Update(TableOperator):
         self.first_lock = self._source.first_lock()
 
     def _by_key(self) -> OneRow | None:
-        scan, target = self._source.scan, self.target
-        if scan is None or not scan.access.single:
+        scan, target = self._source.by_key(self._returning), self.target
+        indexes = target.only_entries(self.updater.assigned)
+        if scan is None or self._may_wait or target.fires or indexes is None or not has_plain_entries(indexes):
             return None
-        if self._may_wait or scan.may_wait or not self._in_place:
-            return None
-        return UpdateByKey(scan, LockStrength.NO_KEY_UPDATE, target, self._old, self._assignments)
+        returning = None if self._returning is None else self._returning.single
+        return UpdateByKey(scan, target, self._old, self._assignments, indexes, returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
@@ -296,17 +303,17 @@ class Delete(TableOperator):
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
         self._places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
-        scan = self._source.scan
-        if (
-            scan is not None
-            and scan.access.single
-            and not scan.may_wait
-            and self._returning is None
-            and not self.target.writer.indexes
-            and not self.target.is_followed
-        ):
-            self.one_row = DeleteByKey(scan, LockStrength.UPDATE)
+        self.one_row = self._by_key()
         self.first_lock = self._source.first_lock()
+
+    def _by_key(self) -> OneRow | None:
+        scan, target = self._source.by_key(self._returning), self.target
+        if scan is None or target.fires or target.change.referencing or target.change.partitions is not None:
+            return None
+        if not has_plain_entries(target.writer.indexes):
+            return None
+        returning = None if self._returning is None else self._returning.single
+        return DeleteByKey(scan, LockStrength.UPDATE, self._places, target.writer.indexes, returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""

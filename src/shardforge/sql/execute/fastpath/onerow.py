@@ -1,10 +1,10 @@
 """One row changed by its key, without waiting: the shortest way of the UPDATE, DELETE or INSERT of most transactions.
 
-    key encode -> lock -> decode -> assignments -> encode -> the transaction's writes
+    key encode -> lock -> decode -> assignments -> index entries -> RETURNING -> the transaction's writes
 
-A plan qualifies when one row is all that it can concern: no index entry appears or goes, no foreign key is to be
-checked, nothing is returned and no expression may have to wait. Where the row's lock is another's, it is waited for
-(`change`). What else may come is left to the operator (`update`, `insert`).
+A plan qualifies when one row is all that it can concern: no foreign key is to be checked, no trigger fires and no
+expression may have to wait. Where the row's lock is another's, it is waited for (`change`). What else may come, such as
+a duplicate key, is left to the operator (`update`, `insert`).
 
 Invariant: whatever a change raises or however it declines, it has written nothing and may be tried again: the write is
 its last step, and a lock that it took stays with the transaction as if it had been taken by the operator.
@@ -14,11 +14,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader, RowReader
 from shardforge.sql.execute.context import ExecContext, Row
+from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.point import Parameters
 from shardforge.sql.execute.usage import Counts
@@ -30,17 +31,24 @@ if TYPE_CHECKING:
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
+Writes: TypeAlias = list[tuple[bytes, bytes | None]]
+
 
 class OneRow(ABC):
     """A change of one row."""
 
-    __slots__ = ()
+    __slots__ = ("_indexes", "_returning")
+
+    def __init__(self, indexes: Sequence[IndexWriter], returning: Function | None) -> None:
+        """`indexes`: those whose entries may change. `returning` takes the stored row followed by the source's."""
+        self._indexes = list(indexes)
+        self._returning = returning
 
     @abstractmethod
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> int | None:
-        """How many rows were changed, 0 or 1; None when nothing was written: it takes `change`."""
+    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+        """The RETURNING row of the changed row, if there is one; None when nothing was written: it takes `change`."""
 
-    async def change(self, context: ExecContext, params: Sequence[Any]) -> int | None:
+    async def change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """The same, once the row's lock is there; None when nothing was written and it takes the operator."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
@@ -55,13 +63,59 @@ class OneRow(ABC):
         """Return when `change_now` may be tried again; False: only the operator can tell."""
         return False
 
+    def _entries(
+        self, transaction: Transaction, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
+    ) -> Writes | None:
+        """The writes of the row's index entries, with the unique ones locked; None when that takes the operator."""
+        writes: Writes = []
+        for index in self._indexes:
+            before = None if old is None else index.entry(old, ctx)
+            after = None if new is None else index.entry(new, ctx)
+            if before == after:
+                continue
+            if before is not None:
+                if before.unique and not (_locks(transaction, key) and _locks(transaction, before.key)):
+                    return None
+                writes.append((before.key, None))
+            if after is not None:
+                if after.unique and not _claims(transaction, after.key):
+                    return None
+                writes.append((after.key, key))
+        return writes
+
+
+def _locks(transaction: Transaction, key: bytes) -> bool:
+    """Lock a key that goes, or a row that others may refer to by such a key; False when that has to be waited for."""
+    return transaction.lock_now(key, LockStrength.UPDATE) is not None
+
+
+def _claims(transaction: Transaction, key: bytes) -> bool:
+    """Lock a new key; False when that has to be waited for, or it is a duplicate, which the operator explains."""
+    lock = transaction.lock_now(key, LockStrength.UPDATE)
+    return lock is not None and lock.value is None
+
+
+def has_plain_entries(indexes: Sequence[IndexWriter]) -> bool:
+    """Whether each of the indexes is complete, has one entry for a row at most, and checks it at once."""
+    return all(one.index.state == "public" and not one.inverted and not one.index.guarded for one in indexes)
+
 
 class _ByKey(OneRow):
     """The row that a condition on the whole primary key finds, locked."""
 
-    __slots__ = ("_access", "_filter", "_reader", "_strength", "_table", "_used")
+    __slots__ = ("_access", "_filter", "_old", "_reader", "_strength", "_table", "_used")
 
-    def __init__(self, scan: TableScanOperator, strength: LockStrength) -> None:
+    def __init__(
+        self,
+        scan: TableScanOperator,
+        strength: LockStrength,
+        old: Sequence[int],
+        indexes: Sequence[IndexWriter],
+        returning: Function | None,
+    ) -> None:
+        """`old`: where the scan's row has the columns of the stored one."""
+        super().__init__(indexes, returning)
+        self._old = list(old)
         self._table = scan.node.table.id
         self._used = scan.access.used
         self._access: AccessReader = scan.access
@@ -69,14 +123,14 @@ class _ByKey(OneRow):
         self._filter = scan.filter
         self._strength = strength
 
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> int | None:
+    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """See `OneRow`."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
         ctx = Parameters(context, params)
         key = self._access.key((), ctx)
         if key is None:
-            return 0
+            return []
         value: bytes | None = None
         wanted = True
         if self._filter is not None:  # a row that fails the condition must not be locked
@@ -93,13 +147,15 @@ class _ByKey(OneRow):
         found = context.usage.of(self._used)
         found.scans += 1
         if value is None:
-            return 0
+            return []
         found.rows_read += 1
         if not wanted:
-            return 0
-        self._change(transaction, key, value, ctx)
+            return []
+        returned = self._change(transaction, key, value, ctx)
+        if returned is None:
+            return None
         self._count(context.usage.of(self._table))
-        return 1
+        return [returned]
 
     async def _wait(self, transaction: Transaction, ctx: Parameters) -> bool:
         """See `OneRow`: the row is locked when this returns."""
@@ -111,8 +167,8 @@ class _ByKey(OneRow):
         return True
 
     @abstractmethod
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
-        """Write the change of the locked row."""
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
+        """Write the change of the locked row, and return its RETURNING row; None when that takes the operator."""
 
     @abstractmethod
     def _count(self, counts: Counts) -> None:
@@ -120,49 +176,68 @@ class _ByKey(OneRow):
 
 
 class UpdateByKey(_ByKey):
-    """UPDATE of a row that stays where it is, in the table and in every index."""
+    """UPDATE of a row that keeps its key."""
 
-    __slots__ = ("_assignments", "_completed", "_encode", "_old")
+    __slots__ = ("_assignments", "_completed", "_encode")
 
     def __init__(
         self,
         scan: TableScanOperator,
-        strength: LockStrength,
         target: Target,
         old: Sequence[int],
         assignments: Sequence[tuple[int, Function]],
+        indexes: Sequence[IndexWriter],
+        returning: Function | None,
     ) -> None:
-        super().__init__(scan, strength)
-        self._old = list(old)
+        super().__init__(scan, LockStrength.NO_KEY_UPDATE, old, indexes, returning)
         self._assignments = list(assignments)
         self._completed: Callable[[Row, Any], Row] = target.rules.completed
         self._encode: Callable[[Row], bytes] = target.writer.encode
 
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
         source = self._reader.row(key, value)
         values: list[Any] = [source[place] for place in self._old]
+        old = tuple(values) if self._indexes else None
         for offset, function in self._assignments:
             values[offset] = function(source, ctx)
-        transaction.put(key, self._encode(self._completed(tuple(values), ctx)))
+        new = self._completed(tuple(values), ctx)
+        writes = None if old is None else self._entries(transaction, key, old, new, ctx)
+        if writes is None and old is not None:
+            return None
+        returned: Row = () if self._returning is None else self._returning(new + source, ctx)
+        if writes:
+            transaction.put_all([*writes, (key, self._encode(new))])
+        else:
+            transaction.put(key, self._encode(new))
+        return returned
 
     def _count(self, counts: Counts) -> None:
         counts.updated += 1
 
 
 class DeleteByKey(_ByKey):
-    """DELETE from a table without further indexes."""
+    """DELETE of a row that no foreign key can refer to."""
 
     __slots__ = ()
 
-    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> None:
-        transaction.delete(key)
+    def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
+        if not self._indexes and self._returning is None:
+            transaction.delete(key)
+            return ()
+        source = self._reader.row(key, value)
+        writes = self._entries(transaction, key, tuple([source[place] for place in self._old]), None, ctx)
+        if writes is None:
+            return None
+        returned: Row = () if self._returning is None else self._returning(source, ctx)
+        transaction.put_all([(key, None), *writes])
+        return returned
 
     def _count(self, counts: Counts) -> None:
         counts.deleted += 1
 
 
 class InsertOne(OneRow):
-    """INSERT of one row of VALUES into a table without further indexes."""
+    """INSERT of one row of VALUES."""
 
     __slots__ = (
         "_completed",
@@ -182,11 +257,13 @@ class InsertOne(OneRow):
         pick: Callable[[Row], Sequence[Any]],
         numbered: int | None,
         target: Target,
+        returning: Function | None,
     ) -> None:
         """`pick` makes a stored row of the source's values, the defaults, NULL and the row number.
 
         `numbered`: whose row numbers are the keys; None: the key is among the columns.
         """
+        super().__init__(target.writer.indexes, returning)
         self._source = source
         self._defaults = list(defaults)
         self._pick = pick
@@ -196,7 +273,7 @@ class InsertOne(OneRow):
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
 
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> int | None:
+    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """See `OneRow`."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
@@ -208,13 +285,19 @@ class InsertOne(OneRow):
             if number is None:
                 return None
         ctx = Parameters(context, params)
-        values = [*self._source((), ctx), *[default((), ctx) for default in self._defaults]]
+        source: Row = self._source((), ctx)
+        values = [*source, *[default((), ctx) for default in self._defaults]]
         row = self._completed(tuple(self._pick((*values, None, number))), ctx)
         key = self._row_key(row)
-        if number is None:
-            lock = transaction.lock_now(key, LockStrength.UPDATE)
-            if lock is None or lock.value is not None:
-                return None  # to be waited for, or a duplicate, which the operator explains
-        transaction.put(key, self._encode(row), blind=number is not None)
+        if number is None and not _claims(transaction, key):
+            return None
+        writes = self._entries(transaction, key, None, row, ctx)
+        if writes is None:
+            return None
+        returned: Row = () if self._returning is None else self._returning(row + source, ctx)
+        if writes:
+            transaction.put_all([*writes, (key, self._encode(row))])
+        else:
+            transaction.put(key, self._encode(row), blind=number is not None)
         context.usage.of(self._table).inserted += 1
-        return 1
+        return [returned]
