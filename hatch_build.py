@@ -43,7 +43,7 @@ COMPILED: Final = {
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
     "sql.catalog": "following store tablelocks",
-    "sql.execute": "access context rows usage",
+    "sql.execute": "access context row_reader rows usage",
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter",
     "sql.execute.fastpath": "fewrows onerow point",
@@ -68,7 +68,6 @@ COMPILED: Final = {
 
 INTERPRETED: Final = {
     "sql.catalog.keyspace": "its cached properties return functions",
-    "sql.execute.scans": "asynchronous generators",
     "sql.session.cursors": "asynchronous generators",
     "sql.session.scripts": "asynchronous generators",
     "sql.session.plan_cache.statements": "mypyc crashes on it",

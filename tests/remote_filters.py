@@ -6,15 +6,17 @@ As the leading node does, and by its remote filter, as the node of a shard does.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.cursors import ALL_ROWS
+from shardforge.sql.execute.pairs import pairs
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
-from shardforge.sql.execute.scans import TableScanOperator, pairs
+from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.parse import parse
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.session import Session
@@ -55,8 +57,8 @@ class Scan:
         context = self._session.context()
         context.transaction = transaction = context.coordinator.begin(Isolation.READ_COMMITTED)
         try:
-            async with aclosing(pairs(self.operator.access, Run(context, ()))) as chunks:
-                async for chunk in chunks:
+            with closing(pairs(self.operator.access, Run(context, ()))) as chunks:
+                while (chunk := await chunks.next(ALL_ROWS)) is not None:
                     for pair in chunk:
                         yield pair
         finally:

@@ -29,15 +29,10 @@ from shardforge.txn.bulk.streamed import Streamed, load, stream
 from shardforge.txn.conditional_locks import lock_existing, lock_proposed, lock_vacant, staying_row
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.reads import (
-    Chunk,
-    ReadSet,
-    begun,
-    newest_settled,
-    read_settled,
-)
+from shardforge.txn.reads import Chunk, ReadSet, begun, newest_settled, read_settled
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
+from shardforge.txn.scan import UNLIMITED, ChunkScan, Head, Scan, Span, heads
 from shardforge.txn.spans import count_spans, scan, scan_spans
 from shardforge.txn.writes import WriteBuffer
 
@@ -253,6 +248,18 @@ class Transaction:
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
         return [await self.get(key) for key in each(keys)]
+
+    def open_scan(
+        self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
+    ) -> Scan:
+        """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
+        return ChunkScan(self, spans, most, reverse, remote_filter)
+
+    async def spans_many(
+        self, spans: list[Span], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
+    ) -> list[Head]:
+        """The first `most` rows of each span, and what is left of it."""
+        return await heads(self.open_scan(spans, most, reverse=reverse, remote_filter=remote_filter))
 
     def scan(
         self,

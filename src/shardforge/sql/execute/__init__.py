@@ -1,12 +1,12 @@
 """This package runs query plans.
 
 `compile_plan(plan)` turns a plan into an `Executable`, which a session runs with its `ExecContext` and the statement's
-parameters. Each execution has its own `Run`. Most plans become a tree of operators, which are asynchronous generators
-of row batches. `dml` changes rows, `constraints` checks them, and `fastpath` runs short statements without operators.
+parameters. Each execution has its own `Run`. Most plans become a tree of operators, whose cursors give batches of
+rows. `dml` changes rows, `constraints` checks them, and `fastpath` runs short statements without operators.
 
 Invariants:
 - An `Executable` holds no state of an execution, so several sessions may run it at once.
-- An operator never yields an empty batch.
+- A cursor never gives an empty batch.
 - Any expression may yield to other sessions, so code here relies on locks and snapshots, never on running alone.
 """
 

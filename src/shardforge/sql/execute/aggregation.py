@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, MutableMapping, Sequence
-from contextlib import ExitStack, aclosing
 from typing import Any, Final
 
 from shardforge.scheduler.hashtables import roomy
@@ -17,8 +16,9 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.merge_sort import MergeSort
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import project_function
 from shardforge.sql.types.registry import sort_key
@@ -44,21 +44,14 @@ class Aggregate(Operator):
         self.keys = project_function(keys, source.layout)
         self.transforms = [sort_key(key.type) for key in keys]
         self.calls = [accumulator(call, source.layout) for call in calls]
-        self._sets = [tuple(range(len(keys)))] if sets is None else [tuple(s) for s in sets]
+        self.sets = [tuple(range(len(keys)))] if sets is None else [tuple(s) for s in sets]
         self._grouping = grouping
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        with ExitStack() as accounts:
-            groupings = [_Groups(self, places, run, accounts.enter_context(Account(run))) for places in self._sets]
-            async with aclosing(self._source.batches(run)) as source:
-                async for batch in source:
-                    yield_point()
-                    for groups in groupings:
-                        groups.add(batch)
-            for groups in groupings:
-                for rows in groups.finished():
-                    yield_point()
-                    yield rows
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Aggregated(self, self._source.open(run), run)
 
     def masks(self, places: Sequence[int]) -> Row:
         """The values of GROUPING() for a set."""
@@ -68,6 +61,30 @@ class Aggregate(Operator):
                 for offsets in self._grouping
             ]
         )
+
+
+class _Aggregated(Staged):
+    def __init__(self, operator: Aggregate, source: Cursor, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._source = self.hold(source)
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        operator, run = self._operator, self._run
+        groupings = [_Groups(operator, places, run, self.hold(Account(run))) for places in operator.sets]
+        while (batch := await self._source.next(ALL_ROWS)) is not None:
+            yield_point()
+            for groups in groupings:
+                groups.add(batch)
+        self._source.close()
+        self.ended = True
+        return _finished(groupings)
+
+
+def _finished(groupings: list[_Groups]) -> Iterator[list[Row]]:
+    for groups in groupings:
+        yield from groups.finished()
 
 
 class _Groups:

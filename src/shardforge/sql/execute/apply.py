@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Container, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
@@ -16,14 +15,16 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import Failure, Function, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.rows import row_function
+from shardforge.sql.execute.scans import Correlated
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
@@ -66,7 +67,8 @@ class Apply(Operator):
         self._nested = is_array(element_type) if element_type else False
         self._given = [(column, source.layout[column]) for column in outer if column in source.layout]
         self._enclosing = [column for column in outer if column not in source.layout]
-        self._once = not outer
+        self.once = not outer
+        self.subquery = Correlated(inner, self._given)
         self._test: Function | None = None
         self._probe: Function | None = None
         if test is not None:
@@ -92,50 +94,39 @@ class Apply(Operator):
             probed.append(left)
         self._probe = row_function(probed, source.layout)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        async with aclosing(self.as_needed(self._source.batches(run, goal), run)) as source:
-            async for batch in source:
-                if self._once:
-                    found = await self._remembered(run, ())
-                    yield [(*row, self._value(found, row, run)) for row in batch]
-                else:
-                    yield [(*row, self._value(await self._for_row(row, run), row, run)) for row in batch]
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
 
-    async def _for_row(self, row: Row, run: Run) -> Any:
-        outer = run.outer
-        for column, offset in self._given:
-            outer[column] = row[offset]
-        key = (
-            *[_exactly(row[offset]) for _, offset in self._given],
-            *[_exactly(outer[column]) for column in self._enclosing],
-        )
-        return await self._remembered(run, key)
+    def open(self, run: Run) -> Cursor:
+        return _Applied(self, self._source.open(run), run)
 
-    async def _remembered(self, run: Run, key: tuple[Any, ...]) -> Any:
+    def identity(self, row: Row, run: Run) -> tuple[Any, ...]:
+        """The values that the subquery takes from outside, by which its result is remembered."""
+        key = [_exactly(row[offset]) for _, offset in self._given]
+        for column in self._enclosing:
+            key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are hardly ever any
+        return tuple(key)
+
+    async def result(self, run: Run) -> Any:
+        """The subquery's result for the current outer row."""
         yield_point()
-        memory: dict[tuple[Any, ...], Any] = run.memo.setdefault(self, {})
-        found = memory.get(key, _UNKNOWN)
-        if found is _UNKNOWN:
-            try:
-                found = await self._run(run)
-            except QueryError as error:
-                if not self._lazy:
-                    raise
-                found = Failure(error)
-            if len(memory) < REMEMBERED_MAX:
-                memory[key] = found
-        return found
+        try:
+            return await self._run(run)
+        except QueryError as error:
+            if not self._lazy:
+                raise
+            return Failure(error)
 
     async def _run(self, run: Run) -> Any:
         """The subquery's value, or for ANY and ALL what it is found from."""
         kind = self._kind
         if kind == "exists":
-            async with aclosing(self._inner.batches(run, 1)) as source:
-                async for _ in source:
-                    return True
-            return False
+            return bool(await self._first_rows(1, run))
         if kind == "scalar":
-            return await self._scalar(run)
+            found = await self._first_rows(2, run)
+            if len(found) > 1:
+                raise QueryError("more than one row returned by a subquery used as an expression", "21000")
+            return found[0][0] if found else None
         if kind == "array":
             with Account(run) as account:
                 values = frozen(row[0] for row in await self._inner.all_rows(run, account))
@@ -145,16 +136,18 @@ class Apply(Operator):
             return Collected(rows)
         return Collected(rows, key_set(rows), frozen(key_set(row for row in each(rows) if None in row)))
 
-    async def _scalar(self, run: Run) -> Any:
+    async def _first_rows(self, count: int, run: Run) -> list[Row]:
         found: list[Row] = []
-        async with aclosing(self._inner.batches(run, 2)) as source:
-            async for batch in source:
+        cursor = self._inner.open(run)
+        try:
+            while len(found) < count and (batch := await cursor.next(count - len(found))) is not None:
                 found += batch
-                if len(found) > 1:
-                    raise QueryError("more than one row returned by a subquery used as an expression", "21000")
-        return found[0][0] if found else None
+        finally:
+            cursor.close()
+        return found
 
-    def _value(self, found: Any, row: Row, run: Run) -> Any:
+    def value(self, found: Any, row: Row, run: Run) -> Any:
+        """The new value of a row, from the subquery's result."""
         if type(found) is not Collected:
             return found
         use_or = self._kind == "any"
@@ -170,6 +163,54 @@ class Apply(Operator):
             return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
         assert self._test is not None, "ANY and ALL have a test"
         return quantified(self._test, row, rows, run, use_or=use_or)
+
+
+class _Applied(Cursor):
+    def __init__(self, apply: Apply, source: Cursor, run: Run) -> None:
+        self._apply = apply
+        self._source = source if apply.once else Rationed(source)
+        self._run = run
+        self._pace = Pace()
+        self._ahead = apply.subquery.read_ahead()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        apply, run = self._apply, self._run
+        batch = await self._source.next(goal if run.stops or apply.once else self._pace.size(goal))
+        if batch is None:
+            return None
+        memory: dict[tuple[Any, ...], Any] = run.memo.setdefault(apply, {})
+        if apply.once:
+            if not memory:
+                memory[()] = await apply.result(run)
+            once = memory[()]
+            return [(*row, apply.value(once, row, run)) for part in parts(batch) for row in part]
+        keys = [apply.identity(row, run) for row in batch]
+        fresh: dict[tuple[Any, ...], Any] = {}  # for the results that there is no room to remember
+        unknown: list[Row] = []
+        for key, row in zip(keys, batch, strict=True):
+            if key not in memory and key not in fresh:
+                fresh[key] = _UNKNOWN
+                unknown.append(row)
+        out: list[Row] = []
+        done = 0
+        for key, row in zip(keys, batch, strict=True):
+            found = memory.get(key, _UNKNOWN)
+            if found is _UNKNOWN:
+                found = fresh[key]
+            if found is _UNKNOWN:
+                if self._ahead is not None:
+                    await self._ahead.prepare(unknown, done, run)
+                done += 1
+                apply.subquery.enter(row, run)
+                found = await apply.result(run)
+                (memory if len(memory) < REMEMBERED_MAX else fresh)[key] = found
+            elif len(out) % ROWS == ROWS - 1:
+                yield_point()
+            out.append((*row, apply.value(found, row, run)))
+        return out
+
+    def close(self) -> None:
+        self._source.close()
 
 
 def _may_equal(one: Row, other: Row) -> bool:

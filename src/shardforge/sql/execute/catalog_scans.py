@@ -13,11 +13,12 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.narrowing import FINDERS, relations_with
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.execute.access import TABLE_OID
-from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.operators import Batches, Operator, chunks
+from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.row_reader import TABLE_OID
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types.values import Array
@@ -74,7 +75,11 @@ class VirtualScan(Operator):
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
         run.memo[self] = None if values is None else (column, values)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def open(self, run: Run) -> Cursor:
+        return _CatalogRows(self, run)
+
+    def rows(self, run: Run) -> list[Row]:
+        """The rows of an execution that begins now."""
         whole = run.exec.virtual_context()
         context = self._narrowed(whole, run)
         # A subquery may ask again for each outer row. Views, such as pg_locks, can change within a statement.
@@ -84,8 +89,7 @@ class VirtualScan(Operator):
             rows = self._made(context)
             if lasts:
                 run.memo[self, _ALL_ROWS] = rows
-        for batch in chunks(rows):
-            yield batch
+        return rows
 
     def _narrowed(self, context: VirtualContext, run: Run) -> VirtualContext:
         """The context with no more relations than there can be rows for."""
@@ -121,3 +125,14 @@ class VirtualScan(Operator):
             made.append(tuple(pick((*row, *suffix))))
             yield_point()
         return made
+
+
+class _CatalogRows(Staged):
+    def __init__(self, scan: VirtualScan, run: Run) -> None:
+        super().__init__()
+        self._scan = scan
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return chunks(self._scan.rows(self._run))

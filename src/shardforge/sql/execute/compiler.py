@@ -21,6 +21,7 @@ from shardforge.sql.execute import (
 from shardforge.sql.execute.catalog_scans import VirtualScan
 from shardforge.sql.execute.dml.change import compile_change, table_change
 from shardforge.sql.execute.dml.merge import Merge
+from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.nearest import NearestRows
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.plan import nodes
@@ -143,7 +144,7 @@ class Compiler:
             case nodes.IndexJoin(kind=kind, columns=columns, scan=scan, condition=condition):
                 left = self.compile(node.left)
                 right = scans.TableScanOperator(scan, left.layout)
-                return joins.IndexJoin(kind, columns, left, right, condition)
+                return IndexJoin(kind, columns, left, right, condition)
             case nodes.Aggregate(columns=columns, input=nodes.TableScan() as scan) if counting.counts_rows(node):
                 source = scans.TableScanOperator(scan)
                 if source.access.owns is None:

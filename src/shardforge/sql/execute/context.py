@@ -166,6 +166,7 @@ class Run:
     __slots__ = (
         "_account",
         "after",
+        "ahead",
         "ctes",
         "eval",
         "exec",
@@ -196,6 +197,8 @@ class Run:
         self.memo: dict[Any, Any] = {}
         self.ctes: dict[int, Iterable[list[Row]]] = {}
         """Rows that stand in for those of a WITH query: the working table of a recursive one."""
+        self.ahead: Any = None
+        """The `ReadAhead` of the subquery that is about to run, until its scan takes it."""
         self.stops = False
         """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
         self.resumes = False

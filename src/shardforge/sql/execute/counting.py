@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import aclosing
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.context import NO_LIMIT, Run
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.context import NO_LIMIT, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, one_batch
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 
@@ -19,7 +21,11 @@ class CountRows(Operator):
         super().__init__(columns)
         self._scan = scan
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def open(self, run: Run) -> Cursor:
+        return _Count(self, run)
+
+    async def row(self, run: Run) -> Row:
+        """The one row."""
         access, table, large, usage = self._scan.access, self._scan.node.table, run.exec.large, run.exec.usage
         if large is not None and run.seen_max < NO_LIMIT and large.has(table):
             run.see(run.seen_max + 1)  # the columnar copy knows the number
@@ -32,7 +38,18 @@ class CountRows(Operator):
         usage.of(access.used).rows_read += total
         if large is not None and total > large.rows_min:
             large.prepare(table)
-        yield [(total,) * len(self.columns)]
+        return (total,) * len(self.columns)
+
+
+class _Count(Staged):
+    def __init__(self, operator: CountRows, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return one_batch([await self._operator.row(self._run)])
 
 
 def counts_rows(node: nodes.Aggregate) -> bool:

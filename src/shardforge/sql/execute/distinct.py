@@ -6,7 +6,6 @@ Beyond the memory that there is, rows are divided by their keys on disk, and eac
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
-from contextlib import aclosing
 from operator import itemgetter
 from typing import Any
 
@@ -15,8 +14,9 @@ from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
 from shardforge.sql.execute.merge_sort import MergeSort
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.operators import Appended, Operator
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import key_function, row_key_function
@@ -79,58 +79,65 @@ class Distinct(Operator):
         self._on = key_function(on, source.layout) if on else None
         self._whole = _whole_keys(types)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        if self._on is None:
-            found = _first_rows(run, self._whole, (self._source,))
-        else:
-            found = self._ordered(run, self._on)
-        async with aclosing(found):
-            async for rows in found:
-                yield rows
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
 
-    async def _ordered(self, run: Run, on: Callable[[Row, Any], Any]) -> Batches:
-        """Rows carry their numbers, by which those that waited on disk are put in order again."""
-        with Account(run) as account, Account(run) as sorting:
-            firsts = _FirstRows(run, account, lambda pairs: [on(row, run) for _, row in pairs])
-            number = 0
-            async with aclosing(self._source.batches(run)) as source:
-                async for batch in source:
-                    fresh = firsts.of(list(enumerate(batch, number)))
-                    number += len(batch)
-                    yield_point()
-                    if fresh:
-                        yield [row for _, row in fresh]
-            late = MergeSort(sort_by_first, _NUMBER, sorting.file)
-            for pairs in firsts.others():
-                late.rows += pairs
-                if not sorting.keep(pairs):
-                    late.spill()
-                    sorting.release()
-            for pairs in late.ordered():
-                yield_point()
-                yield [row for _, row in pairs]
+    def open(self, run: Run) -> Cursor:
+        source = self._source.open(run)
+        return _Firsts(source, self._whole, run) if self._on is None else _FirstsInOrder(source, self._on, run)
+
+
+class _Firsts(Staged):
+    """The first row of each key among the rows of a cursor."""
+
+    def __init__(self, source: Cursor, keys: Keys, run: Run) -> None:
+        super().__init__()
+        self._source = self.hold(source)
+        self._firsts = _FirstRows(run, self.hold(Account(run)), keys)
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal)
+        if batch is not None:
+            return one_batch(self._firsts.of(batch))
+        self._source.close()
+        self.ended = True
+        return self._firsts.others()
+
+
+class _FirstsInOrder(Staged):
+    """Rows carry their numbers, by which those that waited on disk are put in order again."""
+
+    def __init__(self, source: Cursor, on: Callable[[Row, Any], Any], run: Run) -> None:
+        super().__init__()
+        self._source = self.hold(source)
+        self._firsts = _FirstRows(run, self.hold(Account(run)), lambda pairs: [on(row, run) for _, row in pairs])
+        self._sorting = self.hold(Account(run))
+        self._number = 0
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal)
+        if batch is not None:
+            fresh = self._firsts.of(list(enumerate(batch, self._number)))
+            self._number += len(batch)
+            return one_batch([row for _, row in fresh])
+        self._source.close()
+        self.ended = True
+        return self._late()
+
+    def _late(self) -> Iterator[list[Row]]:
+        late = MergeSort(sort_by_first, _NUMBER, self._sorting.file)
+        for pairs in self._firsts.others():
+            late.rows.extend(pairs)
+            if not self._sorting.keep(pairs):
+                late.spill()
+                self._sorting.release()
+        for pairs in late.ordered():
+            yield [row for _, row in pairs]
 
 
 def _whole_keys(types: Sequence[int]) -> Keys:
     whole = row_key_function(types)
     return (lambda rows: rows) if whole is None else (lambda rows: list(map(whole, rows)))
-
-
-async def _first_rows(run: Run, keys: Keys, operators: Sequence[Operator]) -> Batches:
-    """The first row of each key among the rows of some operators."""
-    with Account(run) as account:
-        firsts = _FirstRows(run, account, keys)
-        for operator in operators:
-            async with aclosing(operator.batches(run)) as source:
-                async for batch in source:
-                    fresh = firsts.of(batch)
-                    yield_point()
-                    if fresh:
-                        yield fresh
-        for rows in firsts.others():
-            yield_point()
-            if rows:
-                yield rows
 
 
 class SetOperation(Operator):
@@ -152,31 +159,38 @@ class SetOperation(Operator):
         self._right = right
         self._keys = _whole_keys(types)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        union = self._op == "union"
-        found = _first_rows(run, self._keys, (self._left, self._right)) if union else self._counted(run)
-        async with aclosing(found):
-            async for batch in found:
-                yield batch
+    def open(self, run: Run) -> Cursor:
+        if self._op == "union":
+            return _Firsts(Appended((self._left, self._right), run), self._keys, run)
+        account = Account(run)
+        counted = _Counted(run, account, keep_all=self._all, intersect=self._op == "intersect")
+        return _Compared(self._left.open(run), self._right.open(run), self._keys, counted, account)
 
-    async def _counted(self, run: Run) -> Batches:
-        """A row of the left stays by how often it is on the right."""
-        with Account(run) as account:
-            counted = _Counted(run, account, keep_all=self._all, intersect=self._op == "intersect")
-            async with aclosing(self._right.batches(run)) as source:
-                async for batch in source:
-                    counted.count(self._keys(batch))
-                    yield_point()
-            async with aclosing(self._left.batches(run)) as source:
-                async for batch in source:
-                    kept = counted.kept(self._keys(batch), batch)
-                    yield_point()
-                    if kept:
-                        yield kept
-            for rows in counted.others():
+
+class _Compared(Staged):
+    """A row of the left stays by how often it is on the right."""
+
+    def __init__(self, lefts: Cursor, rights: Cursor, keys: Keys, counted: _Counted, account: Account) -> None:
+        super().__init__()
+        self.hold(account)
+        self._lefts = self.hold(lefts)
+        self._rights: Cursor | None = self.hold(rights)
+        self._keys = keys
+        self._counted = counted
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        rights, self._rights = self._rights, None
+        if rights is not None:
+            while (some := await rights.next(ALL_ROWS)) is not None:
+                self._counted.count(self._keys(some))
                 yield_point()
-                if rows:
-                    yield rows
+            rights.close()
+        batch = await self._lefts.next(goal)
+        if batch is not None:
+            return one_batch(self._counted.kept(self._keys(batch), batch))
+        self._lefts.close()
+        self.ended = True
+        return self._counted.others()
 
 
 class _Counted:

@@ -9,7 +9,7 @@ others take back what they have done (`precautions`).
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -21,6 +21,7 @@ from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
 from shardforge.sql.execute.ctes import with_changes
+from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.instead import InsertThroughTriggers
@@ -32,7 +33,7 @@ from shardforge.sql.execute.fastpath.point import PointRead, point_read
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.locking import Choices, Restart
 from shardforge.sql.execute.open_query import open_query
-from shardforge.sql.execute.operators import Change, chunks
+from shardforge.sql.execute.operators import Change
 from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.plan import Plan
 from shardforge.txn.bulk.loaded import Source
@@ -190,11 +191,9 @@ class Executable:
     async def _first_rows(self, count: int, run: Run) -> list[Row]:
         run.stops = True
         rows: list[Row] = []
-        async with aclosing(self._root.batches(run, count)) as batches:
-            async for batch in batches:
+        with closing(self._root.open(run)) as cursor:
+            while len(rows) < count and (batch := await cursor.next(count - len(rows))) is not None:
                 rows += batch
-                if len(rows) >= count:
-                    break
         return rows
 
     async def _stream(
@@ -221,13 +220,22 @@ class Executable:
             if row is not None:
                 yield [row]
             return
-        source = root.batches(run) if self._query is None or context.large is None else self._large(run, self._query)
+        goal = wanted if wanted > 0 else 1 if wanted == AS_FETCHED else ALL_ROWS
+        query = None if context.large is None else self._query
+        source = self._batches(run, goal) if query is None else self._large(run, query, goal)
         with Running(context, self.plan.root):
             async with aclosing(source) as batches:
                 async for batch in batches:
                     yield batch
 
-    async def _large(self, run: Run, query: Query) -> AsyncGenerator[list[Row], None]:
+    async def _batches(self, run: Run, goal: int) -> AsyncGenerator[list[Row], None]:
+        with closing(self._root.open(run)) as cursor:
+            while (batch := await cursor.next(goal)) is not None:
+                yield batch
+                if goal < ALL_ROWS:
+                    goal = max(goal - len(batch), 1)
+
+    async def _large(self, run: Run, query: Query, goal: int) -> AsyncGenerator[list[Row], None]:
         """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
@@ -240,7 +248,7 @@ class Executable:
         run.seen_max = large.rows_min // 10 if self._was_large else large.rows_min
         held: list[Row] = []
         try:
-            async with aclosing(self._root.batches(run)) as batches:
+            async with aclosing(self._batches(run, goal)) as batches:
                 async for batch in batches:
                     if run.seen_max < NO_LIMIT and len(held) + len(batch) <= large.rows_held:
                         held += batch
@@ -266,7 +274,7 @@ class Executable:
             else:
                 return
         run.transaction.begin_statement()
-        async with aclosing(self._root.batches(Run(context, params))) as batches:
+        async with aclosing(self._batches(Run(context, params), goal)) as batches:
             async for batch in batches:
                 yield batch
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat, zip_longest
 from typing import Any
 
@@ -14,10 +13,11 @@ from shardforge.sql.bind.expressions.rows import output_fields
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace, Staged
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.listed_rows import listed_rows
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.operators import Operator, goal_of_left
 from shardforge.sql.functions.contrib.tablefunc import table_reader
 from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
 from shardforge.sql.types import oids
@@ -62,13 +62,17 @@ class FunctionScan(Operator):
         self.selective = True
         self._ordinality = ordinality
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def open(self, run: Run) -> Cursor:
+        return _FunctionRows(self, run)
+
+    def computed(self, run: Run, goal: int) -> Iterator[list[Row]]:
+        """The batches of one execution, the first of which is as small as the goal."""
         sources = [iter(function((), run)) for function in self._functions]
         missing = object()
         joined = zip_longest(*sources, fillvalue=missing)
         number = 0
-        size = BATCH_ROWS if goal is None else max(1, min(goal, BATCH_ROWS))
-        while items := list(islice(joined, size)):
+        pace = Pace()
+        while items := list(islice(joined, pace.size(goal))):
             rows: list[Row] = []
             for item in items:
                 if number and len(item) > WIDE_ROW:
@@ -87,8 +91,18 @@ class FunctionScan(Operator):
                 if self._ordinality:
                     values.append(number)
                 rows.append(tuple(values))
-            yield_point()
             yield rows
+
+
+class _FunctionRows(Staged):
+    def __init__(self, scan: FunctionScan, run: Run) -> None:
+        super().__init__()
+        self._scan = scan
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return self._scan.computed(self._run, goal)
 
 
 def _source(function: Expression) -> SetFunction:
@@ -164,20 +178,35 @@ class ProjectSet(Operator):
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Expanded(self, self._source.open(run), run)
+
+    def expanded(self, batch: list[Row], run: Run) -> Iterator[list[Row]]:
+        """The rows that some of the source's rows make."""
         out: list[Row] = []
-        async with aclosing(self._source.batches(run)) as source:
-            async for batch in source:
-                for row in batch:
-                    for items in zip_longest(*[values(row, run) for values in self._sets]):
-                        full = (*row, *items)
-                        out.append(self._row(full, run))
-                        if len(out) >= BATCH_ROWS:
-                            yield_point()
-                            yield out
-                            out = []
-        if out:
-            yield out
+        for row in batch:
+            for items in zip_longest(*[values(row, run) for values in self._sets]):
+                out.append(self._row((*row, *items), run))
+                if len(out) >= BATCH_ROWS:
+                    yield out
+                    out = []
+        yield out
+
+
+class _Expanded(Staged):
+    def __init__(self, operator: ProjectSet, source: Cursor, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._source = self.hold(source)
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal_of_left(goal, self._run))
+        self.ended = batch is None
+        return self._operator.expanded(batch or [], self._run)
 
 
 def _as_records(call: tree.Call, values: SetFunction) -> SetFunction:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
-
-from shardforge.sql.execute.context import Run
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.nodes import Node
 
@@ -50,13 +49,28 @@ class Counted(Operator):
         self.loops = 0
         self.elapsed_us = 0
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        self.loops += 1
-        begun = self._counters.now_us()
-        async with aclosing(self.inner.batches(run, goal)) as source:
-            async for batch in source:
-                self.elapsed_us += self._counters.now_us() - begun
-                self.rows += len(batch)
-                yield batch
-                begun = self._counters.now_us()
-        self.elapsed_us += self._counters.now_us() - begun
+    def first_scan(self) -> Operator | None:
+        return self.inner.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Counting(self, self.inner.open(run), self._counters)
+
+
+class _Counting(Cursor):
+    def __init__(self, counted: Counted, source: Cursor, counters: Counters) -> None:
+        self._counted = counted
+        self._source = source
+        self._counters = counters
+        self._begun = False
+
+    async def next(self, goal: int) -> list[Row] | None:
+        counted, before = self._counted, self._counters.now_us()
+        counted.loops += not self._begun
+        self._begun = True
+        batch = await self._source.next(goal)
+        counted.elapsed_us += self._counters.now_us() - before
+        counted.rows += len(batch or ())
+        return batch
+
+    def close(self) -> None:
+        self._source.close()

@@ -6,17 +6,16 @@ them; the others are read on only while many are left. The condition itself is c
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.functions.inverted import Question, Some, Term, every, term_class
 from shardforge.sql.plan.nodes import Access, Search
+from shardforge.txn.scan import Scan
 
 FEW: Final = 200
 """Rows that are fetched rather than looked for under another term."""
@@ -54,8 +53,12 @@ class InvertedReader:
                 return await self._all(question.parts, run)
             return await self._at_least(question.least, question.parts, run)
         found: Keys = {}
-        async for keys in self._entries(question, run):
-            found.update(dict.fromkeys(keys))
+        scan = self._entries(question, run)
+        try:
+            while (chunk := await scan.next(BATCH_ROWS)) is not None:
+                found.update({entry[1]: None for entry in chunk})
+        finally:
+            scan.close()
         return found
 
     async def _all(self, parts: Sequence[Question], run: Run) -> Keys:
@@ -76,9 +79,9 @@ class InvertedReader:
             left = list(range(len(terms)))
             while left:
                 for number in list(left):
-                    keys = await anext(sources[number], None)
-                    if keys is not None:
-                        found[number].update(dict.fromkeys(keys))
+                    chunk = await sources[number].next(BATCH_ROWS)
+                    if chunk is not None:
+                        found[number].update({entry[1]: None for entry in chunk})
                         continue
                     left.remove(number)
                     entries = found[number]
@@ -87,7 +90,7 @@ class InvertedReader:
                         return rows
         finally:
             for source in sources:
-                await source.aclose()
+                source.close()
         return rows or {}
 
     async def _at_least(self, count: int, parts: Sequence[Question], run: Run) -> Keys:
@@ -97,12 +100,8 @@ class InvertedReader:
                 counts[key] = counts.get(key, 0) + 1
         return {key: None for key, number in counts.items() if number >= count}
 
-    async def _entries(self, term: Any, run: Run) -> AsyncGenerator[list[bytes], None]:
-        async with aclosing(run.transaction.scan_spans(self._spans(term))) as chunks:
-            async for chunk in chunks:
-                yield [value for _, value in chunk]
-                if len(chunk) >= BATCH_ROWS:
-                    yield_point()
+    def _entries(self, term: Any, run: Run) -> Scan:
+        return run.transaction.open_scan(self._spans(term), reverse=False)
 
     def _spans(self, term: Any) -> list[Span]:
         if not term.prefix:

@@ -1,4 +1,4 @@
-"""Joins: by hash, by index, and by trying every pair.
+"""Joins by hash, and by trying every pair.
 
 The right side of a hash join, and of a nested loop that is not lateral, is kept in memory. When it is too large, both
 sides go to disk, divided by the hash of their keys, and are joined part by part. Rows that find no partner in an outer
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, Sequence
-from contextlib import aclosing
 from itertools import chain, islice
 from typing import Any, TypeAlias
 
@@ -18,13 +17,13 @@ from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import compile_optional, layout_of
-from shardforge.sql.execute.operators import Batches, Operator, chunks
+from shardforge.sql.execute.operators import Operator, goal_of_left
 from shardforge.sql.execute.row_files import KeptRows, Parts, RowFile
 from shardforge.sql.execute.rows import has_effects, join_keys_function
-from shardforge.sql.execute.scans import TableScanOperator, pairs
+from shardforge.sql.execute.scans import Correlated
 from shardforge.sql.plan.comparisons import without_relabel
-from shardforge.txn.coordinator import RemoteFilter
 
 PROBE_ROWS = 64
 """Left rows that are joined before their results are handed on: each may have many partners."""
@@ -110,6 +109,16 @@ class _Join(Operator):
             elif key is not None or self._kind == "full":
                 table[key] = [row]
         return roomy(table)
+
+    def first_scan(self) -> Operator | None:
+        return self._left.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return self.open_over(self._left.open(run), run)
+
+    @abstractmethod
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        """The join of these left rows, whose cursor may have begun. It closes that cursor."""
 
     def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: _Met) -> list[Row]:
         """The row joined to its partners among some. A full join notes which rows of the right side have met one."""
@@ -234,51 +243,16 @@ class HashJoin(_Join):
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         return self._keys_of_right(rows, run)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        with Account(run) as account:
-            lefts = self._left.batches(run)
-            if self._to_right is not None:
-                lefts = await self._look_left(lefts, self._to_right, run)
-            table, rights = await self._build(run, account)
-            if rights is not None:
-                async with aclosing(self._divided(lefts, rights, account, run)) as found:
-                    async for out in found:
-                        yield out
-                return
-            if self._to_left is not None:
-                ours, theirs = self._to_left
-                place, few = self._right.layout[theirs], len(table) <= NARROWING_MAX
-                wanted = {row[place] for found in table.values() for row in each(found)} if few else None
-                self._left.narrow(run, ours, wanted)
-            if not table and self._kind in ("inner", "semi"):
-                return
-            at_once = self._plain and self._kind != "full" and _few(table)
-            met = _Met()
-            out = []
-            async with aclosing(self.as_needed(lefts, run)) as source:
-                async for batch in source:
-                    for part in chunks(batch, PROBE_ROWS):
-                        for full in (
-                            self._join_all(part, table, run, out)
-                            if at_once
-                            else self._join_each(part, table, run, met, out)
-                        ):
-                            yield_point()
-                            yield full
-                        yield_point()
-                    if out and run.stops:
-                        yield _taken(out)
-            if out:
-                yield out
-            for out in self._alone(table.values(), met) if self._kind == "full" else ():
-                yield out
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        return _Hashed(self, lefts, run)
 
     async def _build(self, run: Run, account: Account) -> tuple[Table, Parts | None]:
         """The right side by key; divided on disk when it is too large."""
         table: Table = {}
         divided: Parts | None = None
-        async with aclosing(self._right.batches(run)) as source:
-            async for batch in source:
+        source = self._right.open(run)
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
                 if divided is not None:
                     divided.add(self._right_keys(batch, run), batch)
                     continue
@@ -291,32 +265,38 @@ class HashJoin(_Join):
                         divided.add([key for key, _ in some], [row for _, row in some])
                     table = {}
                     account.release()
+        finally:
+            source.close()
         return table, divided
 
-    async def _look_left(self, lefts: Batches, columns: tuple[ColumnId, ColumnId], run: Run) -> Batches:
+    async def _look_left(self, lefts: Cursor, columns: tuple[ColumnId, ColumnId], run: Run) -> Cursor:
         """Read the left side first, and let the right one know what is needed of it, if the left one is small."""
         ours, theirs = columns
-        place, count, head = self._left.layout[ours], 0, []
-        ended = True
-        async for batch in lefts:
-            head.append(batch)
-            count += len(batch)
-            if count > NARROWING_MAX:
-                ended = False
-                break
-        self._right.narrow(run, theirs, {row[place] for batch in head for row in batch} if ended else None)
-        return _resumed(head, lefts)
+        place = self._left.layout[ours]
+        head: list[Row] = []
+        while len(head) <= NARROWING_MAX and (batch := await lefts.next(BATCH_ROWS)) is not None:
+            head += batch
+        ended = len(head) <= NARROWING_MAX
+        self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
+        return Listed(head, None if ended else lefts)
 
-    async def _divided(self, source: Batches, rights: Parts, account: Account, run: Run) -> Batches:
-        lefts = Parts(account.file())
-        async with aclosing(source):
-            async for batch in source:
-                lefts.add(self._left_keys(batch, run), batch)
+    def _narrow_left(self, table: Table, run: Run) -> None:
+        if self._to_left is not None:
+            ours, theirs = self._to_left
+            place, few = self._right.layout[theirs], len(table) <= NARROWING_MAX
+            wanted = {row[place] for found in table.values() for row in each(found)} if few else None
+            self._left.narrow(run, ours, wanted)
+
+    def _part_by_part(self, lefts: Parts, rights: Parts, run: Run) -> Iterator[list[Row]]:
         for left, right in zip(lefts, rights, strict=True):
-            for out in self._on_disk(left, right, run):
-                yield_point()
-                if out:
-                    yield out
+            yield from self._on_disk(left, right, run)
+
+    def _probed(self, batch: list[Row], table: Table, run: Run, met: _Met, at_once: bool) -> Iterator[list[Row]]:
+        out: list[Row] = []
+        for part in chunks(batch, PROBE_ROWS):
+            yield from self._join_all(part, table, run, out) if at_once else self._join_each(part, table, run, met, out)
+            yield_point()
+        yield out
 
     def _join_all(self, rows: list[Row], table: Table, run: Run, out: list[Row]) -> Iterator[list[Row]]:
         """Join without a condition, where no key has many partners."""
@@ -338,6 +318,46 @@ class HashJoin(_Join):
             yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
 
 
+class _Hashed(Staged):
+    def __init__(self, join: HashJoin, lefts: Cursor, run: Run) -> None:
+        super().__init__()
+        self._join = join
+        self._lefts = self.hold(lefts)
+        self._run = run
+        self._table: Table | None = None
+        self._at_once = False
+        self._met = _Met()
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        join, run, table = self._join, self._run, self._table
+        if table is None:
+            if join._to_right is not None:
+                self._lefts = await join._look_left(self._lefts, join._to_right, run)
+            account = self.hold(Account(run))
+            table, rights = await join._build(run, account)
+            if rights is not None:
+                return await self._divided(rights, account)
+            join._narrow_left(table, run)
+            if not table and join._kind in ("inner", "semi"):
+                self.ended = True
+                return one_batch([])
+            self._table, self._at_once = table, join._plain and join._kind != "full" and _few(table)
+            self._lefts = join.as_needed(self._lefts, run)
+        batch = await self._lefts.next(goal_of_left(goal, run))
+        if batch is not None:
+            return join._probed(batch, table, run, self._met, self._at_once)
+        self.ended = True
+        return join._alone(table.values() if join._kind == "full" else (), self._met)
+
+    async def _divided(self, rights: Parts, account: Account) -> Iterator[list[Row]]:
+        lefts = Parts(account.file())
+        while (batch := await self._lefts.next(ALL_ROWS)) is not None:
+            lefts.add(self._join._left_keys(batch, self._run), batch)
+        self._lefts.close()
+        self.ended = True
+        return self._join._part_by_part(lefts, rights, self._run)
+
+
 def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
     """A batch at a time: one row may have millions of partners."""
     if len(rows) > BATCH_ROWS:
@@ -350,15 +370,6 @@ def _taken(out: list[Row]) -> list[Row]:
     rows = out.copy()
     out.clear()
     return rows
-
-
-async def _resumed(head: Sequence[list[Row]], rest: Batches) -> Batches:
-    """Batches that have been read already, and those that follow."""
-    async with aclosing(rest):
-        for batch in head:
-            yield batch
-        async for batch in rest:
-            yield batch
 
 
 def _few(table: Table) -> bool:
@@ -379,157 +390,113 @@ class NestedLoop(_Join):
         lateral: Sequence[ColumnId],
     ) -> None:
         super().__init__(kind, columns, left, right, condition)
-        self._given = [(column, left.layout[column]) for column in lateral if column in left.layout]
-        self._lateral = bool(lateral)
+        given = [(column, left.layout[column]) for column in lateral if column in left.layout]
+        self._subquery = Correlated(right, given) if lateral else None
 
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         return ((),) * len(rows)
 
-    _right_keys = _left_keys
+    def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        return ((),) * len(rows)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        async with aclosing(self._each(run, goal) if self._lateral else self._kept(run)) as found:
-            async for batch in found:
-                yield batch
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        return _Looped(self, lefts, run) if self._subquery is None else _Lateral(self, self._subquery, lefts, run)
 
-    async def _kept(self, run: Run) -> Batches:
-        """The right side is read once."""
-        with Account(run) as account:
-            kept = KeptRows(account)
-            async with aclosing(self._right.batches(run)) as source:
-                async for batch in source:
-                    kept.add(batch)
-            if kept.file is not None:
-                lefts = RowFile(account.file())
-                async with aclosing(self._left.batches(run)) as source:
-                    async for batch in source:
-                        lefts.add(batch)
-                for out in self._on_disk(lefts, kept.file, run):
-                    yield_point()
-                    if out:
-                        yield out
-                return
-            rights, met = kept.as_sequence(), _Met()
-            out = []
-            async with aclosing(self.as_needed(self._left.batches(run), run)) as source:
-                async for batch in source:
-                    for row in batch:
-                        yield_point()
-                        for full in self._add(row, rights, run, met, out):
-                            yield full
-                    if out and run.stops:
-                        yield _taken(out)
-            if out:
-                yield out
-            for out in self._alone(kept, met) if self._kind == "full" else ():
-                yield out
-
-    async def _each(self, run: Run, goal: int | None) -> Batches:
-        """The right side is read for each row of the left side, as far as it is needed."""
-        kind, size = self._kind, BATCH_ROWS if goal is None else max(goal, 1)
+    def _tried(self, batch: list[Row], rights: Sequence[Row], run: Run, met: _Met) -> Iterator[list[Row]]:
         out: list[Row] = []
-        async with aclosing(self._left.batches(run, goal if kind == "left" else None)) as source:
-            async for batch in source:
-                for row in batch:
-                    for column, offset in self._given:
-                        run.outer[column] = row[offset]
-                    alone = True
-                    async with aclosing(self._right.batches(run)) as found:
-                        async for rights in found:
-                            yield_point()
-                            joined = self._matching(row, rights, run)
-                            if not joined:
-                                continue
-                            alone = False
-                            if kind in ("semi", "anti"):
-                                break
-                            out += joined
-                            if len(out) >= BATCH_ROWS or run.stops:
-                                yield out
-                                out = []
-                    if kind == ("anti" if alone else "semi"):
-                        out.append(row)
-                    elif alone and kind == "left":
-                        out.append(row + self._right_nulls)
-                    if len(out) >= size or (out and run.stops):
-                        yield out
-                        out = []
-                        size = min(size * 2, BATCH_ROWS)
-                    yield_point()
-        if out:
-            yield out
-
-
-class IndexJoin(Operator):
-    """inner, left, semi and anti joins that look up each left row: point look-ups of a batch go together."""
-
-    def __init__(
-        self,
-        kind: str,
-        columns: tuple[ColumnId, ...],
-        left: Operator,
-        right: TableScanOperator,
-        condition: Expression | None,
-    ) -> None:
-        super().__init__(columns)
-        self._kind = kind
-        self._left = left
-        self._right = right
-        self._matching = matching(condition, layout_of(left.columns + right.columns))
-        self._right_nulls = (None,) * len(right.columns)
-        self.has_effects = right.has_effects or has_effects(condition)
-
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        size = BATCH_ROWS if goal is None else max(goal, 1)
-        lefts = self._left.batches(run, goal if self._kind == "left" else None)
-        async with aclosing(self.as_needed(lefts, run)) as source:
-            async for batch in source:
-                start = 0
-                while start < len(batch):  # few at first, for who wants few rows: those behind them are not looked up
-                    out = await self._joined(batch[start : start + size], run)
-                    if out:
-                        yield out
-                    start += size
-                    size *= 2
-
-    async def _joined(self, batch: list[Row], run: Run) -> list[Row]:
-        if self._right.access.single:
-            partners = await self._points(batch, run)
-        else:
-            remote_filter = self._right.remote_filter(run)
-            partners = [await self._looked_up(row, run, remote_filter) for row in batch]
-        out: list[Row] = []
-        for row, rights in zip(batch, partners, strict=True):
+        for row in batch:
             yield_point()
-            found = self._matching(row, rights, run) if rights else []
-            out += kept_of(self._kind, row, found, self._right_nulls)
+            yield from self._add(row, rights, run, met, out)
+        yield out
+
+
+class _Looped(Staged):
+    """The right side is read once."""
+
+    def __init__(self, join: NestedLoop, lefts: Cursor, run: Run) -> None:
+        super().__init__()
+        self._join = join
+        self._lefts = self.hold(join.as_needed(lefts, run))
+        self._run = run
+        self._account = self.hold(Account(run))
+        self._kept = KeptRows(self._account)
+        self._rights: Sequence[Row] | None = None
+        self._met = _Met()
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        join, run, kept = self._join, self._run, self._kept
+        if self._rights is None:
+            source = self.hold(join._right.open(run))
+            while (some := await source.next(ALL_ROWS)) is not None:
+                kept.add(some)
+            source.close()
+            if kept.file is not None:
+                lefts = RowFile(self._account.file())
+                while (some := await self._lefts.next(ALL_ROWS)) is not None:
+                    lefts.add(some)
+                self.ended = True
+                return join._on_disk(lefts, kept.file, run)
+            self._rights = kept.as_sequence()
+        batch = await self._lefts.next(goal_of_left(goal, run))
+        if batch is not None:
+            return join._tried(batch, self._rights, run, self._met)
+        self.ended = True
+        return join._alone(kept if join._kind == "full" else (), self._met)
+
+
+class _Lateral(Cursor):
+    """The right side is read for each row of the left side, as far as it is needed."""
+
+    def __init__(self, join: NestedLoop, subquery: Correlated, lefts: Cursor, run: Run) -> None:
+        self._join = join
+        self._subquery = subquery
+        self._source = Rationed(lefts)
+        self._run = run
+        self._ahead = subquery.read_ahead()
+        self._pace = Pace()
+        self._lefts: list[Row] = []
+        self._at = 0
+        self._rights: Cursor | None = None
+        self._alone = True
+
+    async def next(self, goal: int) -> list[Row] | None:
+        join, run = self._join, self._run
+        kind, enough = join._kind, 1 if run.stops else min(goal, BATCH_ROWS)
+        only_asks = kind in ("semi", "anti")
+        out: list[Row] = []
+        while len(out) < enough:
+            if self._at == len(self._lefts):
+                if out:
+                    break
+                lefts = await self._source.next(goal_of_left(goal, run) if run.stops else self._pace.size(goal))
+                if lefts is None:
+                    return None
+                self._lefts, self._at = lefts, 0
+            row = self._lefts[self._at]
+            if self._rights is None:
+                if self._ahead is not None:
+                    await self._ahead.prepare(self._lefts, self._at, run)
+                self._rights, self._alone = self._subquery.plan.open(run), True
+            self._subquery.enter(row, run)
+            rights = await self._rights.next(1 if only_asks else goal)
+            yield_point()
+            if rights is not None:
+                joined = join._matching(row, rights, run)
+                self._alone = self._alone and not joined
+                if not only_asks:
+                    out += joined
+                if not only_asks or self._alone:
+                    continue
+            self._rights.close()
+            self._rights = None
+            self._at += 1
+            if kind == ("anti" if self._alone else "semi"):
+                out.append(row)
+            elif self._alone and kind == "left":
+                out.append(row + join._right_nulls)
         return out
 
-    async def _points(self, batch: list[Row], run: Run) -> list[list[Row]]:
-        access, transaction = self._right.access, run.transaction
-        keys = [access.key(row, run) for row in batch]
-        distinct = list(dict.fromkeys([key for key in keys if key is not None]))
-        row_keys: list[bytes | None] = list(distinct)
-        if not access.primary:
-            row_keys = list(await transaction.get_many(distinct))
-        present = [key for key in row_keys if key is not None]
-        values = dict(zip(present, await transaction.get_many(present), strict=True))
-        found: dict[bytes | None, list[Row]] = {None: []}
-        for key, row_key in zip(distinct, row_keys, strict=True):
-            value = None if row_key is None else values[row_key]
-            rows = []
-            if row_key is not None and value is not None:
-                rows = self._filtered([self._right.reader.row(row_key, value)], run)
-            found[key] = rows
-        return [found[key] for key in keys]
-
-    async def _looked_up(self, row: Row, run: Run, remote_filter: RemoteFilter | None) -> list[Row]:
-        rows: list[Row] = []
-        async with aclosing(pairs(self._right.access, run, row, remote_filter=remote_filter)) as chunks:
-            async for chunk in chunks:
-                rows += self._filtered(self._right.reader.rows(chunk), run)
-        return rows
-
-    def _filtered(self, rows: list[Row], run: Run) -> list[Row]:
-        keep = self._right.filter
-        return rows if keep is None else keep(rows, run)
+    def close(self) -> None:
+        if self._rights is not None:
+            self._rights.close()
+        self._source.close()

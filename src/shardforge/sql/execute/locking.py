@@ -9,13 +9,13 @@ Under SKIP LOCKED, rows that another transaction holds are left out.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import aclosing
 
 from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.cursors import Cursor, Rationed
+from shardforge.sql.execute.operators import Operator
 from shardforge.txn.conditional_locks import set_back
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.rows import HeldLock
@@ -60,8 +60,6 @@ class Choices:
 class LockRows(Operator):
     """The source's rows, locked."""
 
-    has_effects = True
-
     def __init__(
         self,
         source: Operator,
@@ -71,55 +69,23 @@ class LockRows(Operator):
         policy: str,
     ) -> None:
         super().__init__(source.columns)
+        self.has_effects = True
         self._tables = tables
         self._source = source
         self._keys = [source.layout[key] for key in keys]
         self._strength = LockStrength(strength)
         self._policy = POLICIES[policy]
 
-    def batches(self, run: Run, goal: int | None = None) -> Batches:
-        return self._resuming(run) if run.resumes else self._at_once(run, goal)
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
 
-    async def _at_once(self, run: Run, goal: int | None) -> Batches:
-        rows = self._source.batches(run)
-        async with aclosing(self.as_needed(rows, run) if goal is None else rows) as source:
-            left = goal
-            async for batch in source:
-                start = 0
-                while start < len(batch):
-                    # Only as many as will be taken: the others must not be locked.
-                    part = batch[start:] if left is None else batch[start : start + left]
-                    start += len(part)
-                    locked = await self._lock(part, run)
-                    if locked:
-                        yield locked
-                    if left is not None:
-                        left -= len(locked)
-                        if left <= 0:
-                            return
+    def open(self, run: Run) -> Cursor:
+        if run.resumes:
+            return _Resuming(self, self._source, self._keys, run)
+        return _Locked(self, self._source.open(run), run)
 
-    async def _resuming(self, run: Run) -> Batches:
-        """Lock each row when it is fetched."""
-        passed: set[Row] = set()
-        writes = run.transaction.writes
-        while True:
-            try:
-                async with aclosing(self.as_needed(self._source.batches(run), run)) as source:
-                    async for batch in source:
-                        keys = tuple([batch[0][at] for at in self._keys])
-                        if keys in passed or (writes.hidden and any(key in writes.hidden for key in keys)):
-                            continue  # as in PostgreSQL, a row is gone for it once its own transaction has changed it
-                        if await self._lock(batch, run):
-                            passed.add(keys)
-                            yield batch
-            except Restart:
-                hidden = writes.hidden
-                run.transaction.begin_statement()
-                writes.hidden = hidden
-            else:
-                return
-
-    async def _lock(self, rows: list[Row], run: Run) -> list[Row]:
+    async def lock(self, rows: list[Row], run: Run) -> list[Row]:
+        """Those of the rows that it gets. Raises: Restart."""
         if self._policy is WaitPolicy.ERROR:
             await self._lock_at_once(rows, run)
             return rows
@@ -147,3 +113,59 @@ class LockRows(Operator):
                 raise TransactionError(f'could not obtain lock on row in relation "{table}"', "55P03")
             if any(lock.changed for lock in held):
                 raise Restart
+
+
+class _Locked(Cursor):
+    """It locks only as many rows as will be taken: the others must stay free."""
+
+    def __init__(self, operator: LockRows, source: Cursor, run: Run) -> None:
+        self._operator = operator
+        self._source = Rationed(source)
+        self._run = run
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while (batch := await self._source.next(goal)) is not None:
+            if locked := await self._operator.lock(batch, self._run):
+                return locked
+        return None
+
+    def close(self) -> None:
+        self._source.close()
+
+
+class _Resuming(Cursor):
+    """It locks each row when that is fetched."""
+
+    def __init__(self, operator: LockRows, source: Operator, places: list[int], run: Run) -> None:
+        self._operator = operator
+        self._source = source
+        self._places = places
+        self._run = run
+        self._cursor = Rationed(source.open(run))
+        self._passed: set[Row] = set()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        run = self._run
+        while True:
+            try:
+                return await self._next_locked()
+            except Restart:
+                self._cursor.close()
+                self._cursor = Rationed(self._source.open(run))
+                hidden = run.transaction.writes.hidden
+                run.transaction.begin_statement()
+                run.transaction.writes.hidden = hidden
+
+    async def _next_locked(self) -> list[Row] | None:
+        while (batch := await self._cursor.next(1)) is not None:
+            keys = tuple([batch[0][at] for at in self._places])
+            hidden = self._run.transaction.writes.hidden
+            if keys in self._passed or (hidden is not None and any(key in hidden for key in keys)):
+                continue  # as in PostgreSQL, a row is gone for it once its own transaction has changed it
+            if await self._operator.lock(batch, self._run):
+                self._passed.add(keys)
+                return batch
+        return None
+
+    def close(self) -> None:
+        self._cursor.close()

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Account
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.row_files import RowFile
 from shardforge.sql.execute.spill import SpillFile
 
@@ -41,14 +41,16 @@ class MergeSort:
         """Whether rows have left the memory."""
         return bool(self._runs)
 
-    async def take(self, batches: AsyncGenerator[list[Any], None], account: Account) -> None:
-        """Take all rows there are; what does not fit into the account's memory goes to disk."""
-        async with aclosing(batches) as source:
-            async for batch in source:
-                self.rows += batch
+    async def take(self, source: Cursor, account: Account) -> None:
+        """Take all rows of a cursor, and close it. What does not fit into the account's memory goes to disk."""
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
+                self.rows.extend(batch)
                 if not account.keep(batch):
                     self.spill()
                     account.release()
+        finally:
+            source.close()
 
     def spill(self) -> None:
         """Write what is in memory."""

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections.abc import Iterator
 from contextlib import aclosing
 from typing import Final
 
-from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
-from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.operators import Batches, Operator
-from shardforge.sql.execute.scans import TableScanOperator, pairs
+from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.pairs import pairs
+from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import compiled_top, first_rows
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.plan.nodes import Access, Bound, NearestScan
@@ -46,23 +48,13 @@ class NearestRows(Operator):
         access = Access(node.index, low=next(bounds), high=next(bounds))
         self._strip = AccessReader(node.scan.table, access, {_LOW: 0, _HIGH: 1})
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        strip = await self._strip_around(run)
-        if strip is None:
-            async with aclosing(self._whole.batches(run)) as batches:
-                async for rows in batches:
-                    yield rows
-            return
-        async with aclosing(pairs(self._strip, run, strip)) as chunks:
-            async for chunk in chunks:
-                rows = self._passing(chunk, run)
-                if rows:
-                    yield rows
-                yield_point()
+    def open(self, run: Run) -> Cursor:
+        return _Nearest(self, self._whole, run)
 
-    def _passing(self, chunk: Pairs, run: Run) -> list[Row]:
-        rows = self._whole.reader.rows(chunk)
-        return rows if self._whole.filter is None else self._whole.filter(rows, run)
+    async def candidates(self, run: Run) -> Cursor | None:
+        """The pairs among which the nearest rows are; None: no row can pass."""
+        strip = await self._strip_around(run)
+        return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
 
     async def _strip_around(self, run: Run) -> tuple[float, float] | None:
         """Between which edges the nearest points are; None: anywhere."""
@@ -96,5 +88,21 @@ class NearestRows(Operator):
                     row_keys += [value for _, value in chunk]
         stored = await run.transaction.get_many(row_keys)
         found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
-        distances = [self._distance(row, run) for row in self._passing(found, run)]
+        distances = [self._distance(row, run) for row in self._whole.rows(found, run)]
         return [math.inf if distance != distance else distance for distance in distances]
+
+
+class _Nearest(Staged):
+    def __init__(self, operator: NearestRows, scan: TableScanOperator, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._scan = scan
+        self._run = run
+        self._pairs: Cursor | None = None
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        if self._pairs is None:
+            self._pairs = self.hold(await self._operator.candidates(self._run) or Listed([]))
+        found = await self._pairs.next(goal)
+        self.ended = found is None
+        return one_batch(self._scan.rows(found or [], self._run))

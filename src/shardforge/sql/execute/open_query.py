@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
 from contextlib import ExitStack, closing
+from typing import TypeAlias
 
 from shardforge.sql.execute.context import ExecContext, Row, Running
-from shardforge.sql.execute.operators import Batches
 from shardforge.sql.plan.nodes import Node
 from shardforge.txn.read_views import ReadView
+
+Batches: TypeAlias = AsyncGenerator[list[Row], None]
 
 
 async def open_query(context: ExecContext, plan: Node, batches: Batches) -> Batches:

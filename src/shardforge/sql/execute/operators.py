@@ -1,26 +1,26 @@
-"""Operators: nodes of a plan that can run. `batches(run)` yields lists of rows, never an empty one.
+"""Operators: nodes of a plan that can run. `open(run)` gives a cursor over the rows of one execution (`cursors`).
 
-An operator holds no state of an execution; it may run several times at once. `goal` tells a source that no more
-than so many rows will be taken: a hint that saves reading ahead. Whoever stops before the end closes the generator
-(`aclosing`), so that what a scan holds is given back at once.
+An operator holds no state of an execution; it may run several times at once. A cursor passes its goal on to its source
+if each of the source's rows makes one row at most. A source that reads begins with as few rows as the goal.
 
-Where somebody may stop (`Run.stops`), an operator with side effects takes its rows one by one (`as_needed`), and no
-operator keeps rows back to fill a batch. So a row that nobody takes has no effect.
+Where somebody may stop (`Run.stops`), an operator with side effects works on no more rows than its goal (`as_needed`),
+and no operator keeps rows back to fill a batch. So a row that nobody takes has no effect.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
-from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Collection, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, parts, yield_point
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
+    RowsFunction,
     acts,
     constant_test,
     filter_function,
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.firstlock import FirstLock
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
-Batches: TypeAlias = AsyncGenerator[list[Row], None]
-
 
 class Operator(ABC):
     """A running node."""
@@ -43,12 +41,10 @@ class Operator(ABC):
     def __init__(self, columns: tuple[ColumnId, ...]) -> None:
         self.columns = columns
         self.layout = layout_of(columns)
-
-    selective = False
-    """Whether it probably gives few rows, so that these tell which rows of a catalog table are needed."""
-
-    has_effects = False
-    """Whether its own work on a row may leave a trace."""
+        self.selective = False
+        """Whether it probably gives few rows, so that these tell which rows of a catalog table are needed."""
+        self.has_effects = False
+        """Whether its own work on a row may leave a trace."""
 
     def narrows(self, column: ColumnId) -> bool:
         """Whether it takes less time when only rows with certain values in a column are needed."""
@@ -60,56 +56,67 @@ class Operator(ABC):
         raise AssertionError("it does not narrow")
 
     @abstractmethod
-    def batches(self, run: Run, goal: int | None = None) -> Batches:
-        """The rows of one execution."""
+    def open(self, run: Run) -> Cursor:
+        """The cursor of one execution, which has to be closed."""
 
-    def as_needed(self, source: Batches, run: Run) -> Batches:
-        """The batches that it works on: single rows, where its work on an untaken row would leave a trace."""
-        return _one_by_one(source) if run.stops and self.has_effects else source
+    def first_scan(self) -> Operator | None:
+        """The scan of a table with which each execution begins, if there is one."""
+        return None
+
+    def as_needed(self, source: Cursor, run: Run) -> Cursor:
+        """The batches that it works on: no more than the goal, where its work on an untaken row would leave a trace."""
+        return Rationed(source) if run.stops and self.has_effects else source
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Every row, kept on an account (the statement's, when none is given)."""
-        account = account or run.account
+        kept = account or run.account
         rows: list[Row] = Pile()
-        async with aclosing(self.batches(run)) as batches:
-            async for batch in batches:
-                account.hold(batch)
-                rows += batch
+        cursor = self.open(run)
+        try:
+            while (batch := await cursor.next(ALL_ROWS)) is not None:
+                kept.hold(batch)
+                rows.extend(batch)
+        finally:
+            cursor.close()
         return rows
 
 
-async def _one_by_one(source: Batches) -> Batches:
-    async with aclosing(source):
-        async for batch in source:
-            for row in each(batch):
-                yield [row]
+def goal_of_left(goal: int, run: Run) -> int:
+    """The goal for a source of which one row may make many, as the left side of a join."""
+    return 1 if run.stops and goal < ALL_ROWS else goal
 
 
 class Change(Operator):
     """INSERT, UPDATE or DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
-    one_row: OneRow | None = None
-    """The way of a change of one row."""
-    acts = False
-    """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
-    first_lock: FirstLock | None = None
-    """The row that is locked first, where the parameters alone tell."""
+    def __init__(self, columns: tuple[ColumnId, ...]) -> None:
+        super().__init__(columns)
+        self.one_row: OneRow | None = None
+        """The way of a change of one row."""
+        self.acts = False
+        """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
+        self.first_lock: FirstLock | None = None
+        """The row that is locked first, where the parameters alone tell."""
 
     @abstractmethod
     async def change(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        count, result = await self.change(run)
-        run.memo[self] = count
-        for batch in chunks(result):
-            yield batch
+    def open(self, run: Run) -> Cursor:
+        return _Changed(self, run)
 
 
-def chunks(rows: Sequence[Row], size: int = BATCH_ROWS) -> Iterator[list[Row]]:
-    """`rows` in batches."""
-    for start in range(0, len(rows), size):
-        yield list(rows[start : start + size])
+class _Changed(Staged):
+    def __init__(self, change: Change, run: Run) -> None:
+        super().__init__()
+        self._change = change
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        count, result = await self._change.change(self._run)
+        self._run.memo[self._change] = count
+        self.ended = True
+        return chunks(result)
 
 
 class ValuesScan(Operator):
@@ -129,26 +136,41 @@ class ValuesScan(Operator):
     def __len__(self) -> int:
         return len(self._rows)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        size = 1 if self.acts or (run.stops and self.has_effects) else BATCH_ROWS
-        for start in range(0, len(self._rows), size):
-            yield self._evaluated(self._rows[start : start + size], run)
+    def open(self, run: Run) -> Cursor:
+        return _Values(self, run)
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
-        rows = self._evaluated(self._rows, run)
+        rows = self.evaluated(0, len(self), run)
         (account or run.account).hold(rows)
         return rows
 
-    def _evaluated(self, functions: Sequence[Function], run: Run) -> list[Row]:
-        return [function((), run) for part in parts(functions) for function in part]
+    def evaluated(self, start: int, end: int, run: Run) -> list[Row]:
+        """The rows from one place to another."""
+        return [function((), run) for part in parts(self._rows[start:end]) for function in part]
+
+
+class _Values(Cursor):
+    def __init__(self, values: ValuesScan, run: Run) -> None:
+        self._values = values
+        self._run = run
+        self._at = 0
+
+    async def next(self, goal: int) -> list[Row] | None:
+        values, start = self._values, self._at
+        if start >= len(values):
+            return None
+        self._at += 1 if values.acts or (self._run.stops and values.has_effects) else BATCH_ROWS
+        return values.evaluated(start, self._at, self._run)
+
+    def close(self) -> None:
+        """It holds nothing."""
 
 
 class GivenRows(Operator):
     """Rows that the operator above put into the run's memo."""
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        for batch in chunks(run.memo[self]):
-            yield batch
+    def open(self, run: Run) -> Cursor:
+        return Listed(run.memo[self])
 
 
 class Filter(Operator):
@@ -168,15 +190,31 @@ class Filter(Operator):
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
         self._source.narrow(run, column, values)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        if self._constant is not None and not self._constant((), run):
-            return
-        keep = self._filter
-        async with aclosing(self.as_needed(self._source.batches(run), run)) as source:
-            async for batch in source:
-                rows = keep(batch, run)
-                if rows:
-                    yield rows
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Filtered(self.as_needed(self._source.open(run), run), self._filter, self._constant, run)
+
+
+class _Filtered(Cursor):
+    def __init__(self, source: Cursor, keep: RowsFunction, constant: Function | None, run: Run) -> None:
+        self._source = source
+        self._keep = keep
+        self._constant = constant
+        self._run = run
+
+    async def next(self, goal: int) -> list[Row] | None:
+        constant, self._constant = self._constant, None
+        if constant is not None and not constant((), self._run):
+            return None
+        while (batch := await self._source.next(goal)) is not None:
+            if rows := self._keep(batch, self._run):
+                return rows
+        return None
+
+    def close(self) -> None:
+        self._source.close()
 
 
 class Project(Operator):
@@ -188,7 +226,6 @@ class Project(Operator):
         waits = may_wait(tuple(outputs))
         self._acts = waits and acts(tuple(outputs))
         self.has_effects = waits and has_effects(tuple(outputs))
-        self._row = row_function(outputs, source.layout)
         self._project = project_function(outputs, source.layout)
         self._passed = {
             column: output.column
@@ -203,15 +240,30 @@ class Project(Operator):
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
         self._source.narrow(run, self._passed[column], values)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        project = self._project
-        async with aclosing(self.as_needed(self._source.batches(run, goal), run)) as source:
-            async for batch in source:
-                if self._acts:
-                    for row in batch:  # whoever inserts it does so before the next one is computed
-                        yield [self._row(row, run)]
-                else:
-                    yield project(batch, run)
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        source = self._source.open(run)
+        return _Projected(
+            Rationed(source) if self._acts else self.as_needed(source, run), self._project, self._acts, run
+        )
+
+
+class _Projected(Cursor):
+    def __init__(self, source: Cursor, project: RowsFunction, singly: bool, run: Run) -> None:
+        """`singly`: whoever inserts a row does so before the next one is computed."""
+        self._source = source
+        self._project = project
+        self._singly = singly
+        self._run = run
+
+    async def next(self, goal: int) -> list[Row] | None:
+        batch = await self._source.next(1 if self._singly else goal)
+        return None if batch is None else self._project(batch, self._run)
+
+    def close(self) -> None:
+        self._source.close()
 
 
 class Materialize(Operator):
@@ -229,33 +281,45 @@ class Materialize(Operator):
         run.memo[self._narrow] = values is not None
         self._source.narrow(run, column, values)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        if run.memo.get(self._narrow):  # the next execution may need others
-            async with aclosing(self._source.batches(run, goal)) as source:
-                async for batch in source:
-                    yield batch
-            return
-        kept: list[list[Row]] | None = run.memo.get(self)
-        if kept is not None:
-            for batch in kept:
-                yield_point()
-                yield batch
-            return
-        kept = []
-        room = run.exec.work_memory // 4
-        async with aclosing(self._source.batches(run)) as source:
-            async for batch in source:
-                if kept is not None:
-                    size = len(batch) * size_of(batch[-1])
-                    if size <= room:
-                        room -= size
-                        run.hold_bytes(size)
-                        kept.append(batch)
-                    else:
-                        kept = None
-                yield batch
-        if kept is not None:
-            run.memo[self] = kept
+    def open(self, run: Run) -> Cursor:
+        return _Materialized(self, self._source, self._narrow, run)
+
+
+class _Materialized(Staged):
+    def __init__(self, operator: Materialize, source: Operator, narrow: object, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._source = source
+        self._narrow = narrow
+        self._run = run
+        self._cursor: Cursor | None = None
+        self._kept: list[list[Row]] | None = None
+        self._room = run.exec.work_memory // 4
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        run = self._run
+        if self._cursor is None:
+            if not run.memo.get(self._narrow):  # else the next execution may need others
+                known: list[list[Row]] | None = run.memo.get(self._operator)
+                if known is not None:
+                    self.ended = True
+                    return iter(known)
+                self._kept = []
+            self._cursor = self.hold(self._source.open(run))
+        batch = await self._cursor.next(goal)
+        if batch is None:
+            self.ended = True
+            if self._kept is not None:
+                run.memo[self._operator] = self._kept
+        elif self._kept is not None:
+            size = len(batch) * size_of(batch[-1])
+            if size <= self._room:
+                self._room -= size
+                run.hold_bytes(size)
+                self._kept.append(batch)
+            else:
+                self._kept = None
+        return one_batch(batch or [])
 
 
 class Append(Operator):
@@ -265,9 +329,32 @@ class Append(Operator):
         super().__init__(columns)
         self._sources = sources
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        for operator in self._sources:
-            yield_point()
-            async with aclosing(operator.batches(run, goal)) as source:
-                async for batch in source:
-                    yield batch
+    def open(self, run: Run) -> Cursor:
+        return Appended(self._sources, run)
+
+
+class Appended(Cursor):
+    """The rows of one operator after the other."""
+
+    def __init__(self, sources: Sequence[Operator], run: Run) -> None:
+        self._sources = sources
+        self._run = run
+        self._at = 0
+        self._cursor: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while self._at < len(self._sources):
+            if self._cursor is None:
+                yield_point()
+                self._cursor = self._sources[self._at].open(self._run)
+            batch = await self._cursor.next(goal)
+            if batch is not None:
+                return batch
+            self.close()
+            self._at += 1
+        return None
+
+    def close(self) -> None:
+        if self._cursor is not None:
+            self._cursor.close()
+            self._cursor = None

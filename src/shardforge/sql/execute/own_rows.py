@@ -6,14 +6,13 @@ PostgreSQL gives them so. Tests of applications rely on it, and most run inside 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import Pairs
-from shardforge.sql.execute.context import BATCH_ROWS
+from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = 10_000
@@ -21,21 +20,23 @@ WRITES_MAX: Final = 10_000
 
 
 def has_own(writes: WriteBuffer, spans: Sequence[Span]) -> bool:
-    """Whether `own_last` has something to do in a scan of these spans."""
+    """Whether `OwnLast` has something to do in a scan of these spans."""
     return len(writes.values) <= WRITES_MAX and any(writes.touches(start, end) for start, end in spans)
 
 
-async def own_last(source: AsyncGenerator[Pairs, None], writes: WriteBuffer) -> AsyncGenerator[Pairs, None]:
-    """The same pairs, those that the transaction had written when the scan began behind all others."""
-    places = {key: place for place, key in enumerate(writes.values)}
-    own: Pairs = []
-    async with aclosing(source) as chunks:
-        async for chunk in chunks:
-            others = [pair for pair in chunk if pair[0] not in places]
-            own += [pair for pair in chunk if pair[0] in places]
-            if others:
-                yield others
-    own.sort(key=lambda pair: places[pair[0]])
-    for start in range(0, len(own), BATCH_ROWS):
-        yield own[start : start + BATCH_ROWS]
-        yield_point()
+class OwnLast(Staged):
+    """The pairs of a cursor, those that the transaction had written when the scan began behind all others."""
+
+    def __init__(self, source: Cursor, writes: WriteBuffer) -> None:
+        super().__init__()
+        self._source = self.hold(source)
+        self._places = {key: place for place, key in enumerate(writes.values)}
+        self._own: Pairs = []
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        chunk, places = await self._source.next(goal), self._places
+        if chunk is None:
+            self.ended = True
+            return chunks(sorted(self._own, key=lambda pair: places[pair[0]]))
+        self._own += [pair for pair in chunk if pair[0] in places]
+        return one_batch([pair for pair in chunk if pair[0] not in places])

@@ -1,164 +1,24 @@
-"""Reading tables: point gets, index look-ups, spans in order or one after the other."""
+"""The scan of a table: the pairs that its access selects, as rows that pass its condition."""
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, aclosing
-from typing import Any, Final
-
-from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.catalog.keyspace import Span
-from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
-from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.expressions import Layout
-from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.execute.operators import Batches, Operator
-from shardforge.sql.execute.own_rows import has_own, own_last
+from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.sql.bind import walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.expressions import Layout, compile_optional
+from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.own_rows import OwnLast, has_own
+from shardforge.sql.execute.pairs import fetched, pairs
+from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
+from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, has_effects, may_wait
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.txn.coordinator import RemoteFilter
-
-_COMPLEMENT: Final = bytes(255 - byte for byte in range(256))
-
-
-async def pairs(
-    reader: AccessReader, run: Run, row: Any = (), goal: int | None = None, remote_filter: RemoteFilter | None = None
-) -> AsyncGenerator[Pairs, None]:
-    """(row key, stored row) of everything that is selected; what does not pass the remote filter may be missing."""
-    transaction, counts = run.transaction, run.exec.usage.of(reader.used)
-    counts.scans += 1
-    if reader.access.point:
-        keys = reader.keys(row, run)
-        if not reader.primary:
-            keys = [key for key in await transaction.get_many(keys) if key is not None]
-        values = await transaction.get_many(keys)
-        found = [(k, v) for k, v in zip(keys, values, strict=True) if v is not None]
-        if found:
-            run.see(len(found))
-            counts.rows_read += len(found)
-            yield found
-        return
-    if reader.inverted is not None:
-        async with aclosing(_found(reader.inverted, run, row)) as chunks:
-            async for chunk in chunks:
-                counts.rows_read += len(chunk)
-                yield chunk
-        return
-    spans = reader.spans(row, run)
-    reverse = reader.access.reverse
-    if reader.access.merged and len(spans) > 1:
-        skip = reader.space.order_prefix()
-        source = merged_spans(run, spans, skip, reverse=reverse, goal=goal, remote_filter=remote_filter)
-    elif goal is None and reader.access.gradual and len(spans) == 1:
-        source = _generator(run.transaction.scan(*spans[0], reverse=reverse, remote_filter=remote_filter))
-    else:
-        source = successive_spans(run, spans, reverse=reverse, goal=goal, remote_filter=remote_filter)
-    async with aclosing(source) as chunks:
-        async for chunk in chunks:
-            run.see(len(chunk))
-            kept = chunk if reader.owns is None else [p for p in chunk if reader.owns(p[0])]
-            if not reader.primary:
-                row_keys = [value for _, value in kept]
-                values = await transaction.get_many(row_keys)
-                kept = [(k, v) for k, v in zip(row_keys, values, strict=True) if v is not None]
-            if kept:
-                counts.rows_read += len(kept)
-                yield kept
-
-
-async def _found(inverted: InvertedReader, run: Run, row: Any) -> AsyncGenerator[Pairs, None]:
-    """The rows that an inverted index finds; all of the table where the question says nothing."""
-    possible, question = inverted.question(row, run)
-    if not possible:
-        return
-    if question is None:
-        owns = inverted.rows.owner()
-        async with aclosing(run.transaction.scan_spans(inverted.rows.whole())) as chunks:
-            async for chunk in chunks:
-                yield chunk if owns is None else [pair for pair in chunk if owns(pair[0])]
-        return
-    keys = sorted(await inverted.row_keys(question, run))
-    for start in range(0, len(keys), BATCH_ROWS):
-        portion = keys[start : start + BATCH_ROWS]
-        values = await run.transaction.get_many(portion)
-        yield [(key, value) for key, value in zip(portion, values, strict=True) if value is not None]
-
-
-async def successive_spans(
-    run: Run, spans: Sequence[Span], *, reverse: bool, goal: int | None, remote_filter: RemoteFilter | None = None
-) -> AsyncGenerator[Pairs, None]:
-    """Pairs of one span after the other."""
-    if goal is None:
-        scan_all = run.transaction.scan_spans(spans, reverse=reverse, remote_filter=remote_filter)
-        async with aclosing(scan_all) as found:
-            async for chunk in found:
-                yield chunk
-        return
-    left = goal
-    for start, end in spans:
-        scan = run.transaction.scan(start, end, reverse=reverse, limit=left, remote_filter=remote_filter)
-        async with aclosing(_generator(scan)) as chunks:
-            async for chunk in chunks:
-                left -= len(chunk)
-                yield chunk
-        if left <= 0:
-            break
-
-
-async def merged_spans(
-    run: Run,
-    spans: Sequence[Span],
-    skip: int,
-    *,
-    reverse: bool,
-    goal: int | None,
-    remote_filter: RemoteFilter | None = None,
-) -> AsyncGenerator[Pairs, None]:
-    """Pairs of all spans in order of what follows the first `skip` bytes of their keys."""
-    order: Callable[[bytes], bytes]
-    if reverse:  # no key is a prefix of another, so complements sort the other way round
-        order = lambda key: key[skip:].translate(_COMPLEMENT)  # noqa: E731
-    else:
-        order = lambda key: key[skip:]  # noqa: E731
-    async with AsyncExitStack() as stack:
-        heap: list[tuple[bytes, int]] = []
-        sources: list[AsyncIterator[Pairs]] = []
-        buffers: list[tuple[Pairs, int]] = []
-        for start, end in spans:
-            scan = run.transaction.scan(start, end, reverse=reverse, limit=goal, remote_filter=remote_filter)
-            source = await stack.enter_async_context(aclosing(_generator(scan)))
-            chunk = await anext(source, None)
-            if chunk:
-                heap.append((order(chunk[0][0]), len(sources)))
-                sources.append(source)
-                buffers.append((chunk, 0))
-        heapq.heapify(heap)
-        merged: Pairs = []
-        size = BATCH_ROWS if goal is None else min(goal, BATCH_ROWS)
-        while heap:
-            _, number = heap[0]
-            chunk, at = buffers[number]
-            merged.append(chunk[at])
-            at += 1
-            if at == len(chunk):
-                chunk, at = await anext(sources[number], None) or [], 0
-            if chunk:
-                buffers[number] = (chunk, at)
-                heapq.heapreplace(heap, (order(chunk[at][0]), number))
-            else:
-                heapq.heappop(heap)
-            if len(merged) >= size:
-                yield merged
-                merged = []
-        if merged:
-            yield merged
-
-
-def _generator(scan: AsyncIterator[Pairs]) -> AsyncGenerator[Pairs, None]:
-    return scan  # type: ignore[return-value]
 
 
 class TableScanOperator(Operator):
@@ -172,6 +32,9 @@ class TableScanOperator(Operator):
         self.filter: RowsFunction | None = (
             None if node.condition is None else filter_function(node.condition, self.layout)
         )
+        self._test = compile_optional(node.condition, self.layout)
+        self.fetches = bool(node.attnums)
+        """Whether it needs anything of a row but that it is there."""
         self.may_wait = may_wait(node.condition)
         """Whether its condition may have to wait for something."""
         self.has_effects = self.may_wait and has_effects(node.condition)
@@ -206,23 +69,105 @@ class TableScanOperator(Operator):
         """The rows that pass the scan's condition."""
         return rows if self.filter is None else self.filter(rows, run)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def rows(self, found: Pairs, run: Run) -> list[Row]:
+        """The rows of those pairs that pass the scan's condition."""
+        return self.passing(self._decoded(found), run)
+
+    def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
+        """The row of each pair; None where it does not pass."""
+        rows, test = self._decoded(found), self._test
+        if test is None:
+            return list(rows)
+        return [row if test(row, run) else None for part in parts(rows) for row in part]
+
+    def _decoded(self, found: Pairs) -> list[Row]:
+        return self.reader.rows(found) if self.fetches else [()] * len(found)
+
+    async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
+        """The row of each entry of the index; None where it does not pass. Requires: the table owns all entries."""
+        found = await fetched(self.access, entries, run, self.fetches)
+        rows = self.aligned_rows(found, run)
+        if len(found) == len(entries):
+            return rows
+        by_key = {pair[0]: row for pair, row in zip(found, rows, strict=True)}
+        return [by_key.get(entry[1]) for entry in entries]
+
+    def first_scan(self) -> Operator | None:
+        return self
+
+    def open(self, run: Run) -> Cursor:
+        return _TableRows(self, run)
+
+    def open_pairs(self, run: Run, goal: int) -> Cursor | None:
+        """The pairs of an execution that begins now with this goal; None: no row can pass."""
         if self._constant is not None and not self._constant((), run):
-            return
-        filter_rows, rows_of = self.filter, self.reader.rows
-        # What is found is what is taken, unless some of it is filtered out or another table's.
-        exact = filter_rows is None and self.access.owns is None
+            return None
+        if run.ahead is not None:
+            ahead: ReadAhead = run.ahead
+            if ahead.access is self.access:
+                run.ahead = None
+                ready = ahead.take(goal)
+                if ready is not None:
+                    return ready
+        remote_filter = self.remote_filter(run, None if goal >= ALL_ROWS else goal)
+        found = pairs(self.access, run, (), remote_filter, fetches=self.fetches)
         writes = run.transaction.writes
         if self._in_any_order and writes.values and has_own(writes, self.access.spans((), run)):
-            found = own_last(pairs(self.access, run, (), None, self.remote_filter(run, goal)), writes)
-        else:
-            found = pairs(self.access, run, (), goal if exact else None, self.remote_filter(run, goal))
-        async with aclosing(self.as_needed(found, run)) as chunks:
-            async for chunk in chunks:
-                rows = rows_of(chunk)
-                if filter_rows is not None:
-                    rows = filter_rows(rows, run)
-                if rows:
-                    yield rows
-                if len(chunk) >= BATCH_ROWS:
-                    yield_point()
+            return OwnLast(found, writes)
+        return found
+
+
+class _TableRows(Cursor):
+    def __init__(self, scan: TableScanOperator, run: Run) -> None:
+        self._scan = scan
+        self._run = run
+        self._pairs: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        scan, run, source = self._scan, self._run, self._pairs
+        if source is None:
+            source = scan.open_pairs(run, goal)
+            if source is None:
+                return None
+            source = self._pairs = scan.as_needed(source, run)
+        while (found := await source.next(goal)) is not None:
+            if rows := scan.rows(found, run):
+                return rows
+            yield_point()
+        return None
+
+    def close(self) -> None:
+        if self._pairs is not None:
+            self._pairs.close()
+
+
+class Correlated:
+    """A subquery that runs for each outer row, of which it takes the columns `given`, each with its place there."""
+
+    def __init__(self, plan: Operator, given: list[tuple[ColumnId, int]]) -> None:
+        self.plan = plan
+        self._given = given
+        scan = plan.first_scan()
+        self._scan = scan if isinstance(scan, TableScanOperator) and _depends_on(scan, given) else None
+
+    def read_ahead(self) -> ReadAhead | None:
+        """The reader for the outer rows of one execution; None where the subquery does not begin with a look-up."""
+        scan = self._scan
+        return None if scan is None else ReadAhead(scan.access, scan.fetches, self._given)
+
+    def enter(self, row: Row, run: Run) -> None:
+        """Make a row the outer one."""
+        for column, offset in self._given:
+            run.outer[column] = row[offset]
+
+
+def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> bool:
+    """Whether the scan reads a key or spans that follow from the given columns, whenever they are computed."""
+    access = scan.node.access
+    if access.whole or access.searches or (access.point and not scan.access.single):
+        return False
+    bounds = [bound.expression for bound in (access.low, access.high) if bound is not None]
+    values = (*[match.expression for match in access.equal], *bounds, *(access.shard or ()))
+    if may_wait(values):
+        return False
+    return not walk.references(values).isdisjoint([column for column, _ in given])

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -14,6 +13,7 @@ from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import (
     Function,
     compile_expression,
@@ -21,7 +21,7 @@ from shardforge.sql.execute.expressions import (
 )
 from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.merge_sort import MergeSort
-from shardforge.sql.execute.operators import Batches, Operator, chunks
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.ordering import order_of, put_in_order
 from shardforge.sql.types.registry import sort_key
 
@@ -119,29 +119,30 @@ class Sort(Operator):
         self._keys = [order_key(key, source.layout) for key in keys]
         self._top = None if top is None else compiled_top(top)
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Sorted(self, run)
+
+    async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
+        """The batches of one execution."""
         wanted = None if self._top is None else first_rows(self._top, run)
         if wanted is not None:
-            rows = await self._first(run, wanted)
-            for batch in chunks(rows):
-                yield batch
-            return
+            return chunks(await self._first(run, wanted))
         keys = self._keys
-        with Account(run) as account:
-            found = MergeSort(
-                lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in keys], account.file
-            )
-            await found.take(self._source.batches(run), account)
-            for batch in found.ordered():
-                yield batch
+        found = MergeSort(lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in keys], account.file)
+        await found.take(self._source.open(run), account)
+        return found.ordered()
 
     async def _first(self, run: Run, wanted: int) -> list[Row]:
         """The first rows in order, equal ones as they came."""
         keys = self._keys
         best: list[tuple[tuple[Any, ...], int, Row]] = []
         number = 0
-        async with aclosing(self._source.batches(run)) as source:
-            async for batch in source:
+        source = self._source.open(run)
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
                 fresh = []
                 for row in batch:
                     fresh.append((tuple([key(row, run) for key in keys]), number, row))
@@ -152,7 +153,20 @@ class Sort(Operator):
                 if fresh:  # no two have the same number, so rows are never compared
                     best = list(islice(heapq.merge(each(best), sorted(fresh)), wanted))
                 yield_point()
+        finally:
+            source.close()
         return [row for _, _, row in best]
+
+
+class _Sorted(Staged):
+    def __init__(self, sort: Sort, run: Run) -> None:
+        super().__init__()
+        self._sort = sort
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return await self._sort.ordered(self._run, self.hold(Account(self._run)))
 
 
 class Limit(Operator):
@@ -171,43 +185,19 @@ class Limit(Operator):
         self._offset = compile_optional(offset, {})
         self._ties = [order_key(key, source.layout) for key in ties]
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        limit = _count(self._limit, run, "LIMIT", "2201W")
-        skip = _count(self._offset, run, "OFFSET", "2201X") or 0
-        if limit == 0:
-            return
-        needed = None if limit is None else limit + skip
-        if goal is not None and (limit is None or goal < limit):
-            needed = goal + skip
-        left = limit
-        last: Row | None = None
-        async with aclosing(self._source.batches(run, None if self._ties else needed)) as source:
-            async for full in source:
-                batch = full
-                if skip:
-                    batch, skip = batch[skip:], max(skip - len(batch), 0)
-                    if not batch:
-                        yield_point()
-                        continue
-                if left is None:
-                    yield batch
-                    continue
-                taken = batch[:left]
-                left -= len(taken)
-                if taken:
-                    last = taken[-1]
-                if left == 0 and self._ties and last is not None:
-                    tied = self._tied(batch[len(taken) :], last, run)
-                    if taken or tied:
-                        yield taken + tied
-                    if len(tied) < len(batch) - len(taken):
-                        return
-                    continue
-                yield taken
-                if left == 0:
-                    return
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
 
-    def _tied(self, rows: list[Row], last: Row, run: Run) -> list[Row]:
+    def open(self, run: Run) -> Cursor:
+        return _Limited(self, self._source.open(run), bool(self._ties), run)
+
+    def counts(self, run: Run) -> tuple[int, int]:
+        """How many rows are taken, ALL_ROWS without a limit, and how many are skipped before them."""
+        limit = _count(self._limit, run, "LIMIT", "2201W")
+        return ALL_ROWS if limit is None else limit, _count(self._offset, run, "OFFSET", "2201X") or 0
+
+    def tied(self, rows: list[Row], last: Row, run: Run) -> list[Row]:
+        """The first of the rows, as far as they sort equal to `last`."""
         key = [order(last, run) for order in self._ties]
         tied = []
         for row in rows:
@@ -215,6 +205,47 @@ class Limit(Operator):
                 break
             tied.append(row)
         return tied
+
+
+class _Limited(Cursor):
+    def __init__(self, limit: Limit, source: Cursor, with_ties: bool, run: Run) -> None:
+        self._limit = limit
+        self._source = source
+        self._with_ties = with_ties
+        self._run = run
+        self._left = -1
+        self._skip = 0
+        self._last: Row | None = None
+        """The last row within the limit, while more of its ties may come."""
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if self._left < 0:
+            self._left, self._skip = self._limit.counts(self._run)
+        while self._left or self._last is not None:
+            left, skip = self._left, self._skip
+            batch = await self._source.next(max(min(goal, left) + skip, 1))
+            if batch is None:
+                return None
+            if skip:
+                batch, self._skip = batch[skip:], max(skip - len(batch), 0)
+            taken = batch if len(batch) <= left else batch[:left]
+            if left < ALL_ROWS:
+                self._left = left - len(taken)
+            if self._with_ties and not self._left:
+                taken = taken + self._ties(batch[len(taken) :], taken[-1] if taken else self._last)
+            if taken:
+                return taken
+            yield_point()
+        return None
+
+    def _ties(self, rows: list[Row], last: Row | None) -> list[Row]:
+        assert last is not None, "the limit is not zero"
+        tied = self._limit.tied(rows, last, self._run)
+        self._last = last if len(tied) == len(rows) else None
+        return tied
+
+    def close(self) -> None:
+        self._source.close()
 
 
 def _count(function: Function | None, run: Run, what: str, sqlstate: str) -> int | None:

@@ -18,10 +18,11 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.frames import FrameFinder
 from shardforge.sql.execute.merge_sort import MergeSort
-from shardforge.sql.execute.operators import Batches, Operator
+from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.sorting import order_key, sorter
@@ -139,22 +140,31 @@ class Window(Operator):
 
         return grown if growing else afresh
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        with Account(run) as account, Account(run) as partitions:
-            place = self._place
-            found = MergeSort(
-                lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in place], account.file
-            )
-            await found.take(self._source.batches(run), account)
-            for rows in self._partitions(found, run, partitions):
-                yield_point()
-                peers = Peers([order(row, run) for order in self._order] for row in rows)
-                results = [iter(compute(rows, peers, run)) for compute in self._calls]
-                for start in range(0, len(rows), BATCH_ROWS):
-                    portion = rows[start : start + BATCH_ROWS]
-                    yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
-                    yield_point()
-                partitions.release()
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Windowed(self, run)
+
+    async def sorted_rows(self, run: Run, account: Account) -> MergeSort:
+        """All rows of the source."""
+        place = self._place
+        found = MergeSort(
+            lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in place], account.file
+        )
+        await found.take(self._source.open(run), account)
+        return found
+
+    def computed(self, found: MergeSort, run: Run, partitions: Account) -> Iterator[list[Row]]:
+        """The rows with their new values."""
+        for rows in self._partitions(found, run, partitions):
+            yield_point()
+            peers = Peers([order(row, run) for order in self._order] for row in rows)
+            results = [iter(compute(rows, peers, run)) for compute in self._calls]
+            for start in range(0, len(rows), BATCH_ROWS):
+                portion = rows[start : start + BATCH_ROWS]
+                yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
+            partitions.release()
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Sequence[Row]]:
         """The rows of one partition after the other, in their order."""
@@ -171,6 +181,19 @@ class Window(Operator):
             kept.add(batch[start:])
         if kept.count:
             yield kept.as_sequence()
+
+
+class _Windowed(Staged):
+    def __init__(self, window: Window, run: Run) -> None:
+        super().__init__()
+        self._window = window
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        run = self._run
+        found = await self._window.sorted_rows(run, self.hold(Account(run)))
+        self.ended = True
+        return self._window.computed(found, run, self.hold(Account(run)))
 
 
 class _Arguments(Sequence[Any]):

@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.dml.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
-from shardforge.sql.execute.operators import chunks
+from shardforge.sql.execute.cursors import chunks
 from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.outcome import Outcome, Row
 

@@ -19,7 +19,6 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker, with_text_keys
-from shardforge.sql.execute.scans import successive_spans
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 
@@ -80,7 +79,7 @@ class ReferringRows:
         writer = self._writer
         found: list[bytes] = Pile()
         owns = writer.primary.owner()
-        async with aclosing(successive_spans(run, writer.primary.whole(), reverse=False, goal=None)) as chunks:
+        async with aclosing(run.transaction.scan_spans(writer.primary.whole())) as chunks:
             async for chunk in chunks:
                 for key, value in each(chunk):
                     if (owns is None or owns(key)) and self._referred(writer.decode(value)) in wanted:
@@ -104,7 +103,7 @@ class ReferringRows:
                 values = with_text_keys(values, kept, types)
             shard = [sought[order[attnum]] for attnum in space.shard_key] or None
             spans = space.spans(values, shard=shard)
-            async with aclosing(successive_spans(run, spans, reverse=False, goal=None)) as chunks:
+            async with aclosing(run.transaction.scan_spans(spans)) as chunks:
                 async for chunk in chunks:
                     found += [key if index.primary else value for key, value in chunk]
         return found

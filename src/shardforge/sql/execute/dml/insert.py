@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
@@ -11,6 +11,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import tables_of, target_of
@@ -23,7 +24,7 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
 from shardforge.sql.execute.fastpath.point import Parameters
-from shardforge.sql.execute.operators import Batches, ValuesScan, chunks
+from shardforge.sql.execute.operators import ValuesScan
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.plan import nodes
@@ -161,45 +162,14 @@ class Insert(TableOperator):
         """(how many rows were inserted or updated, the RETURNING rows)."""
         if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
             return await self._insert(await self._source.all_rows(run), run, in_order=True)
-        result: list[Row] = Pile([row async for batch in self._returned(run) for row in batch])
+        result: list[Row] = Pile()
+        with closing(_Inserted(self, run, announced=False)) as returned:
+            while (batch := await returned.next(ALL_ROWS)) is not None:
+                result += batch
         return run.memo[self], result
 
-    async def batches(self, run: Run, goal: int | None = None) -> Batches:
-        await self.begin(run)
-        async with aclosing(self._returned(run)) as returned:
-            async for batch in returned:
-                yield batch
-        await self.end(run)
-
-    async def _returned(self, run: Run) -> Batches:
-        """Insert the rows of the source, and give the RETURNING rows as they come."""
-        count = 0
-        if self.acts:
-            run.transaction.writes.hide()
-        async with aclosing(self._sources(run)) as source:
-            async for batch in source:
-                for portion in chunks(batch, 1) if self.acts else portions(batch):
-                    done, result = await self._insert(portion, run, in_order=True)
-                    count += done
-                    if result:
-                        yield result
-                    await run.changed()
-        run.memo[self] = count
-
-    async def _sources(self, run: Run) -> Batches:
-        if self._keep_apart:
-            # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.
-            with Account(run) as account:
-                kept = KeptRows(account)
-                async with aclosing(self._source.batches(run)) as source:
-                    async for batch in source:
-                        kept.add(batch)
-                for batch in kept:
-                    yield batch
-        else:
-            async with aclosing(self._source.batches(run)) as source:
-                async for batch in source:
-                    yield batch
+    def open(self, run: Run) -> Cursor:
+        return _Inserted(self, run, announced=True)
 
     async def check(self, sources: Sequence[Row], run: Run) -> None:
         """Raise what is wrong with a row by itself, for COPY; `run.failed` is then its offset."""
@@ -265,6 +235,66 @@ class Insert(TableOperator):
             count += done
             result += rows
         return count, result
+
+
+class _Inserted(Cursor):
+    """It inserts the rows of the source, and gives the RETURNING rows as they come."""
+
+    def __init__(self, insert: Insert, run: Run, *, announced: bool) -> None:
+        """`announced`: it fires the statement's triggers too."""
+        self._insert = insert
+        self._run = run
+        self._announced = announced
+        self._source = insert._source.open(run)
+        self._account = Account(run)
+        self._begun = False
+        self._kept: Iterator[list[Row]] | None = None
+        self._portions: Iterator[Sequence[Row]] = iter(())
+        self._count = 0
+
+    async def next(self, goal: int) -> list[Row] | None:
+        insert, run = self._insert, self._run
+        if not self._begun:
+            await self._begin()
+        while True:
+            for portion in self._portions:
+                done, result = await insert._insert(portion, run, in_order=True)
+                self._count += done
+                await run.changed()
+                if result:
+                    return result
+            batch = await self._source.next(ALL_ROWS) if self._kept is None else next(self._kept, None)
+            if batch is None:
+                break
+            self._portions = chunks(batch, 1) if insert.acts else portions(batch)
+        self.close()
+        run.memo[insert] = self._count
+        if self._announced:
+            await insert.end(run)
+        return None
+
+    async def _begin(self) -> None:
+        insert, run, self._begun = self._insert, self._run, True
+        if self._announced:
+            await insert.begin(run)
+        if insert.acts:
+            run.transaction.writes.hide()
+        if insert._keep_apart:
+            # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.
+            kept = KeptRows(self._account)
+            while (batch := await self._source.next(ALL_ROWS)) is not None:
+                kept.add(batch)
+            self._source.close()
+            self._kept = _batches_of(kept)
+
+    def close(self) -> None:
+        self._source.close()
+        self._account.close()
+
+
+def _batches_of(kept: KeptRows) -> Iterator[list[Row]]:
+    """The generator holds the rows, which are freed when their owner goes."""
+    yield from kept
 
 
 def reads_table(node: nodes.Node, table: int) -> bool:

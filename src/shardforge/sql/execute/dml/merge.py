@@ -8,7 +8,7 @@ The clauses change their rows one clause after the other; where triggers fire, t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING
@@ -50,7 +50,7 @@ class Merge(TableOperator):
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted, updated or deleted, nothing)."""
-        async with aclosing(CteRows(self._merged, run)) as rows:
+        with closing(CteRows(self._merged, run)) as rows:
             run.memo[self._merged.name] = rows
             run.ctes.pop(self._merged.name, None)
             await self._lock(run)

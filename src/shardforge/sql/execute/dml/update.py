@@ -7,17 +7,18 @@ snapshot and no second try.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.hashtables import distinct, key_set, table_for
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -117,8 +118,8 @@ class LockedSource:
             return len(found)
         few: dict[bytes, Row] = {}
         keys: list[bytes] = Pile()
-        batches = self._source.batches(run)
-        await followed_by(self._lock_all(batches, run, keys, few), batches.aclose)
+        with closing(self._source.open(run)) as source:
+            await self._lock_all(source, run, keys, few)
         if len(keys) > BATCH_ROWS:
             return await self._each_again(distinct(keys), self._table, run, change)
         for portion in portions(list(few.items())):
@@ -136,11 +137,9 @@ class LockedSource:
             await change(again, run)
         return len(keys)
 
-    async def _lock_all(
-        self, batches: AsyncIterator[Sequence[Row]], run: Run, keys: list[bytes], few: dict[bytes, Row]
-    ) -> None:
+    async def _lock_all(self, source: Cursor, run: Run, keys: list[bytes], few: dict[bytes, Row]) -> None:
         """Lock the rows; `keys` gets the keys of all, and `few` also the rows, while they are few. Raises: Restart."""
-        async for batch in batches:
+        while (batch := await source.next(ALL_ROWS)) is not None:
             for rows in portions(batch):
                 there = await self._locked(rows, run)
                 keys += there

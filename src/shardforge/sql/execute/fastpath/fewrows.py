@@ -14,13 +14,14 @@ from typing import Any, Final
 
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.bind import tree
-from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
+from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.accumulators import Accumulator, accumulator, keeps_nothing
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.expressions.core import compile_optional, layout_of
 from shardforge.sql.execute.fastpath.point import Newest, Parameters
 from shardforge.sql.execute.joins import Pairing, kept_of, matching
+from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import RowsFunction, may_wait, row_function
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import sorter

@@ -17,11 +17,12 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError, tried
-from shardforge.sql.execute.access import AccessReader, RowReader
+from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.point import Parameters
+from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.usage import Counts
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 

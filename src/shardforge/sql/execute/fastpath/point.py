@@ -13,9 +13,10 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from shardforge.sql.bind import tree
-from shardforge.sql.execute.access import AccessReader, Pairs, RowReader
+from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.expressions import Function
+from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import may_wait, row_function
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.usage import Usage

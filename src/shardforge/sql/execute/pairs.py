@@ -1,0 +1,213 @@
+"""Cursors over what an access selects: the entries of an index, and pairs of a row's key and its stored bytes."""
+
+from __future__ import annotations
+
+import heapq
+from typing import Any, Final
+
+from shardforge.sql.catalog.keyspace import Span
+from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace
+from shardforge.sql.execute.inverted import InvertedReader
+from shardforge.txn.coordinator import RemoteFilter
+
+_COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
+MERGED_MAX: Final = 4 * BATCH_ROWS
+"""About so many entries of all spans are in memory while the spans are merged."""
+
+
+def pairs(
+    reader: AccessReader, run: Run, row: Any = (), remote_filter: RemoteFilter | None = None, *, fetches: bool = True
+) -> Cursor:
+    """(row key, stored row) of everything that is selected; what does not pass the remote filter may be missing.
+
+    Without `fetches`, the entries of an index may stand in for their rows.
+    """
+    run.exec.usage.of(reader.used).scans += 1
+    if reader.inverted is not None:
+        return _Searched(reader, reader.inverted, run, row)
+    return Fetched(reader, entries(reader, run, row, remote_filter), run, fetches)
+
+
+def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: RemoteFilter | None = None) -> Cursor:
+    """(key, value) of the selected entries of an index that is not inverted. The primary index's are the rows."""
+    access = reader.access
+    if access.point:
+        return Points(run, reader.keys(row, run))
+    spans = reader.spans(row, run)
+    if access.merged and len(spans) > 1:
+        return Merged(run, spans, reader.space.order_prefix(), access.reverse, remote_filter)
+    return Spans(run, spans, access.reverse, remote_filter)
+
+
+async def present(keys: list[bytes], run: Run) -> Pairs:
+    """The pairs under those of the keys that have a value."""
+    values = await run.transaction.get_many(keys)
+    return [(key, value) for key, value in zip(keys, values, strict=False) if value is not None]
+
+
+async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -> Pairs:
+    """(row key, stored row) for entries of the access's index, which count as read. `fetches`: as for `pairs`."""
+    run.see(len(found))
+    owns = reader.owns
+    if owns is not None:
+        found = [pair for pair in found if owns(pair[0])]
+    if fetches and not reader.primary:
+        found = await present([pair[1] for pair in found], run)
+    run.exec.usage.of(reader.used).rows_read += len(found)
+    return found
+
+
+class Fetched(Cursor):
+    """The rows that a cursor over entries leads to."""
+
+    def __init__(self, reader: AccessReader, source: Cursor, run: Run, fetches: bool) -> None:
+        self._reader = reader
+        self._source = source
+        self._run = run
+        self._fetches = fetches
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while (found := await self._source.next(goal)) is not None:
+            if kept := await fetched(self._reader, found, self._run, self._fetches):
+                return kept
+        return None
+
+    def close(self) -> None:
+        self._source.close()
+
+
+class Points(Cursor):
+    """The pairs under some keys."""
+
+    def __init__(self, run: Run, keys: list[bytes]) -> None:
+        self._run = run
+        self._keys = keys
+        self._at = 0
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while self._at < len(self._keys):
+            start = self._at
+            self._at += self._pace.size(goal)
+            if found := await present(self._keys[start : self._at], self._run):
+                return found
+        return None
+
+    def close(self) -> None:
+        """It holds nothing."""
+
+
+class Spans(Cursor):
+    """The pairs of one span after the other."""
+
+    def __init__(
+        self, run: Run, spans: list[Span], reverse: bool = False, remote_filter: RemoteFilter | None = None
+    ) -> None:
+        self._scan = run.transaction.open_scan(spans, reverse=reverse, remote_filter=remote_filter)
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        return await self._scan.next(self._pace.size(goal))
+
+    def close(self) -> None:
+        self._scan.close()
+
+
+class Merged(Cursor):
+    """The pairs of all spans, in the order of what follows the first `skip` bytes of their keys."""
+
+    def __init__(
+        self, run: Run, spans: list[Span], skip: int, reverse: bool, remote_filter: RemoteFilter | None
+    ) -> None:
+        self._run = run
+        self._skip = skip
+        self._reverse = reverse
+        self._remote_filter = remote_filter
+        self._pace = Pace()
+        self._rests: list[Span | None] = list(spans)
+        """What has not been read of each span."""
+        self._waiting: list[Pairs] = [[] for _ in spans]
+        """The pairs of each span that have been read and not given out, the next one last."""
+        self._drained = list(range(len(spans)))
+        """The spans of which more has to be read before the next pair is known."""
+        self._heap: list[tuple[bytes, int]] = []
+        self._most = 0
+
+    async def next(self, goal: int) -> list[Row] | None:
+        size, heap = self._pace.size(goal), self._heap
+        merged: Pairs = []
+        while len(merged) < size:
+            if self._drained:
+                await self._read(size)
+                continue
+            if not heap:
+                break
+            number = heap[0][1]
+            waiting = self._waiting[number]
+            merged.append(waiting.pop())
+            if waiting:
+                heapq.heapreplace(heap, (self._place(waiting[-1][0]), number))
+            else:
+                heapq.heappop(heap)
+                if self._rests[number] is not None:
+                    self._drained.append(number)
+        return merged or None
+
+    async def _read(self, size: int) -> None:
+        count = len(self._rests)
+        self._most = max(min(max(size // count + 1, 2 * self._most), MERGED_MAX // count), 1)
+        numbers, self._drained = self._drained, []
+        spans = [rest for rest in [self._rests[number] for number in numbers] if rest is not None]
+        heads = await self._run.transaction.spans_many(
+            spans, self._most, reverse=self._reverse, remote_filter=self._remote_filter
+        )
+        for number, head in zip(numbers, heads, strict=True):
+            self._rests[number] = head.rest
+            if head.pairs:
+                self._waiting[number] = head.pairs[::-1]
+                heapq.heappush(self._heap, (self._place(head.pairs[0][0]), number))
+            elif head.rest is not None:
+                self._drained.append(number)
+
+    def _place(self, key: bytes) -> bytes:
+        """No key is a prefix of another, so complements sort the other way round."""
+        return key[self._skip :].translate(_COMPLEMENT) if self._reverse else key[self._skip :]
+
+    def close(self) -> None:
+        """It holds nothing between two reads."""
+
+
+class _Searched(Cursor):
+    """The rows that an inverted index finds; all of the table where the question says nothing."""
+
+    def __init__(self, reader: AccessReader, inverted: InvertedReader, run: Run, row: Any) -> None:
+        self._counts = run.exec.usage.of(reader.used)
+        self._inverted = inverted
+        self._run = run
+        self._possible, self._question = inverted.question(row, run)
+        self._owns = inverted.rows.owner() if self._question is None else None
+        self._source: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if not self._possible:
+            return None
+        source, owns, run = self._source, self._owns, self._run
+        if source is None:
+            if self._question is None:
+                source = Spans(run, self._inverted.rows.whole())
+            else:
+                source = Points(run, sorted(await self._inverted.row_keys(self._question, run)))
+            self._source = source
+        while (found := await source.next(goal)) is not None:
+            if owns is not None:
+                found = [pair for pair in found if owns(pair[0])]
+            if found:
+                self._counts.rows_read += len(found)
+                return found
+        return None
+
+    def close(self) -> None:
+        if self._source is not None:
+            self._source.close()

@@ -1,0 +1,115 @@
+"""Reading ahead for a subquery that runs for each outer row and begins with an index access.
+
+The entries for many outer rows are read together, and then their rows. The subquery's scan finds its first pairs in
+memory, and reads on by itself if it needs more. Only reading is done ahead: expressions run row by row, so errors and
+volatile functions keep their order.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.keyspace import Span
+from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Listed
+from shardforge.sql.execute.pairs import Fetched, Spans, fetched
+
+AHEAD_MAX: Final = 16
+"""So many entries are read ahead for one outer row."""
+
+
+class ReadAhead:
+    """The reads of one scan for the outer rows of one execution. `given`: the columns of those rows that it needs."""
+
+    def __init__(self, access: AccessReader, fetches: bool, given: list[tuple[ColumnId, int]]) -> None:
+        self.access = access
+        self._fetches = fetches
+        self._given = given
+        self._most = 0
+        """How many entries the scan wants at first; 0 until it has run once."""
+        self._rows: list[Row] = []
+        self._start = 0
+        self._found: list[Cursor | None] = []
+        """The pairs for `_rows` from `_start` on; None where the scan is to read by itself."""
+        self._ready: Cursor | None = None
+
+    async def prepare(self, rows: list[Row], at: int, run: Run) -> None:
+        """The subquery is about to run for `rows[at]`, and then for those behind it. It sets `run.outer` afterwards."""
+        if rows is not self._rows or at >= self._start + len(self._found):
+            self._rows, self._start, self._found = rows, at, []
+            if self._most and at + 1 < len(rows):
+                some = rows[at : at + BATCH_ROWS // self._most]
+                self._found = await (self._points(some, run) if self.access.single else self._spans(some, run))
+        self._ready = self._found[at - self._start] if self._found else None
+        run.ahead = self
+
+    def take(self, goal: int) -> Cursor | None:
+        """The scan's pairs for the current outer row, if they were read ahead."""
+        self._most = 1 if self.access.single else min(goal, AHEAD_MAX)
+        return self._ready
+
+    def _enter(self, row: Row, run: Run) -> None:
+        yield_point()
+        for column, offset in self._given:
+            run.outer[column] = row[offset]
+
+    async def _points(self, rows: list[Row], run: Run) -> list[Cursor | None]:
+        keys: list[bytes | None] = []
+        for row in rows:
+            self._enter(row, run)
+            try:
+                keys.append(self.access.key((), run))
+            except QueryError:  # the scan raises it, if it gets so far
+                keys.append(None)
+        values = iter(await run.transaction.get_many([key for key in keys if key is not None]))
+        groups: list[Pairs | None] = []
+        for key in keys:
+            if key is None:
+                groups.append(None)
+            else:
+                value = next(values)
+                groups.append([] if value is None else [(key, value)])
+        return await self._cursors(groups, [None] * len(groups), run)
+
+    async def _spans(self, rows: list[Row], run: Run) -> list[Cursor | None]:
+        places: list[int] = []
+        spans: list[Span] = []
+        for place, row in enumerate(rows):
+            self._enter(row, run)
+            try:
+                own = self.access.spans((), run)
+            except QueryError:  # the scan raises it, if it gets so far
+                continue
+            if len(own) == 1:
+                places.append(place)
+                spans += own
+        groups: list[Pairs | None] = [None] * len(rows)
+        rests: list[Span | None] = [None] * len(rows)
+        heads = await run.transaction.spans_many(spans, self._most, reverse=self.access.access.reverse)
+        for place, head in zip(places, heads, strict=True):
+            groups[place], rests[place] = head.pairs, head.rest
+        return await self._cursors(groups, rests, run)
+
+    async def _cursors(self, groups: list[Pairs | None], rests: list[Span | None], run: Run) -> list[Cursor | None]:
+        """A cursor for each group of entries and what is left of its span. One that has not begun holds nothing."""
+        access, reverse = self.access, self.access.access.reverse
+        entries = [entry for group in groups if group is not None for entry in group]
+        found = await fetched(access, entries, run, self._fetches)
+        if len(found) < len(entries):  # damaged files have lost a row
+            return [None] * len(groups)
+        counts = run.exec.usage.of(access.used)
+        cursors: list[Cursor | None] = []
+        at = 0
+        for group, rest in zip(groups, rests, strict=True):
+            if group is None:
+                cursors.append(None)
+                continue
+            counts.scans += 1
+            more = None if rest is None else Fetched(access, Spans(run, [rest], reverse), run, self._fetches)
+            cursors.append(Listed(found[at : at + len(group)], more))
+            at += len(group)
+        return cursors
