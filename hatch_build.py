@@ -39,11 +39,12 @@ COMPILED: Final = {
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
         "backend connection control conversation extended flow frontend journal output remote "
-        "remote_statements rows statement_timer upstream"
+        "remote_statements row_writer rows statement_timer upstream"
     ),
     "shard": "application consensus log machine member peers pending proposals replica router weights",
+    "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
-    "sql.execute": "access context row_reader rows usage",
+    "sql.execute": "access context row_reader rows scan_condition usage",
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter",
     "sql.execute.fastpath": "fewrows onerow point",
@@ -54,10 +55,11 @@ COMPILED: Final = {
     "sql.session.plan_cache": "prepared",
     "sql.session.settings": "values",
     "sql.session.transaction": "commit",
-    "sql.types": "integers",
+    "sql.types": "cells integers",
+    "sql.types.json": "jsonb stored_text",
     "storage": "mvcc newest_cache old_versions",
     "storage.rocksdb": "engine memory snapshot",
-    "storage.rows": "rowcodec",
+    "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "txn": (
         "commit commit_part coordinator deadlock followed following lease locks oracle participant "
@@ -65,6 +67,15 @@ COMPILED: Final = {
     ),
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""
+
+BYTE_LOOPS: Final = (
+    "server.pgwire.row_writer",
+    "sql.bulk.framing",
+    "sql.types.cells",
+    "sql.types.json.stored_text",
+    "storage.rows.fields",
+)
+"""Compiled modules whose C is arithmetic and loops over bytes. The compiler optimizes these fully."""
 
 INTERPRETED: Final = {
     "sql.catalog.keyspace": "its cached properties return functions",
@@ -204,7 +215,7 @@ def _fingerprint() -> str:
 
 def settings(folder: Path) -> Path:
     """What mypy is told for mypyc, as a file. `make types` checks all: here only types count that C follows from."""
-    others = sorted(set(packages_distributions()) - {PACKAGE, "msgspec", "rocksdict"})
+    others = sorted(set(packages_distributions()) - {PACKAGE, "librt", "msgspec", "mypy_extensions", "rocksdict"})
     file = folder / "mypy.ini"
     file.write_text(
         f"""[mypy]
@@ -258,13 +269,16 @@ def _make_library(folder: Path, library: Path) -> None:
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
     generated = [source for source in main.sources if Path(source).name.startswith("__native")]
     runtime = [_with_modern_throw(source, folder) for source in main.sources if source not in generated]
+    loops = [source for source in generated if Path(source).stem.replace("___", ".").endswith(BYTE_LOOPS)]
+    others = [source for source in generated if source not in loops]
     passes = _fewer_passes()
     of_doors = [*_linker(), *objects.precompiled("Python.h", [], "")]
     of_modules = [*_compiler(), "-c", *passes, *objects.precompiled(f"__native_internal_{PACKAGE}.h", passes, headers)]
     library.mkdir()
     with ThreadPoolExecutor(os.cpu_count()) as workers:
         parts = [workers.submit(objects.make, [*_compiler(), "-c"], runtime, headers)]
-        parts += [workers.submit(objects.make, of_modules, chunk, headers) for chunk in _chunks(generated)]
+        parts += [workers.submit(objects.make, of_modules, chunk, headers) for chunk in _chunks(others)]
+        parts.append(workers.submit(objects.make, [*_compiler(), "-c"], loops, headers, ("-O2",)))
         made = {door.name: workers.submit(objects.make, of_doors, door.sources, "") for door in doors}
         command = [*_linker(), *(str(part.result()) for part in parts), "-o", str(_place(library, main.name))]
         subprocess.run(command, check=True)
@@ -322,16 +336,16 @@ class Objects:
             self._run([*_compiler(), *flags, *self._flags, "-x", "c-header", str(source)], "", made)
         return ["-include", str(source)]
 
-    def make(self, command: list[str], sources: list[str], headers: str) -> Path:
-        """What `command` makes of `sources`, as if they were one file."""
-        read = hashlib.sha256(repr((command, self._flags, headers)).encode())
+    def make(self, command: list[str], sources: list[str], headers: str, more: tuple[str, ...] = ()) -> Path:
+        """What `command` makes of `sources`, as if they were one file. The flags in `more` override the usual ones."""
+        read = hashlib.sha256(repr((command, self._flags, more, headers)).encode())
         for source in sources:
             read.update(Path(source).read_bytes())
         made = self._folder / read.hexdigest()
         self._used.add(made)
         if not made.exists():
             text = "".join(f'#include "{Path(source).resolve()}"\n' for source in sources)
-            self._run([*command, *self._flags, "-x", "c", "-"], text, made)
+            self._run([*command, *self._flags, *more, "-x", "c", "-"], text, made)
         return made
 
     @staticmethod

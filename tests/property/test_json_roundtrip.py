@@ -12,7 +12,7 @@ from shardforge.sql.functions.json.binary import contains
 from shardforge.sql.functions.json.binary_change import concat, strip_nulls
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
-from shardforge.sql.types.json.codecs import format_jsonb, ordered_object, parse_json, parse_jsonb
+from shardforge.sql.types.json.codecs import ordered_object, parse_json, parse_jsonb
 from shardforge.sql.types.json.text import scan
 from shardforge.sql.types.values import Array, Jsonb
 from tests.golden.calls import Settings
@@ -35,16 +35,16 @@ SESSION = Settings()
 @given(TREES)
 def test_jsonb_survives_text_and_binary(tree: Any) -> None:
     value = Jsonb(tree)
-    text = format_jsonb(value)
+    text = value.text()
     assert parse_jsonb(text) == value
-    assert format_jsonb(parse_jsonb(text)) == text
+    assert parse_jsonb(text).text() == text
     again = types.receive_function(oids.JSONB, SESSION)(types.send_function(oids.JSONB, SESSION)(value))
-    assert format_jsonb(again) == text
+    assert again.text() == text
 
 
 @given(TREES)
 def test_json_keeps_its_text_and_the_scanner_agrees(tree: Any) -> None:
-    text = format_jsonb(Jsonb(tree))
+    text = Jsonb(tree).text()
     assert parse_json(text) == text
     node = scan(text)
     assert (node.start, node.end) == (0, len(text))
@@ -65,10 +65,10 @@ def test_everything_contains_itself(tree: Any) -> None:
 @given(TREES, TREES)
 def test_changes_leave_their_arguments_alone(a: Any, b: Any) -> None:
     left, right = Jsonb(a), Jsonb(b)
-    before = format_jsonb(left), format_jsonb(right)
+    before = left.text(), right.text()
     concat(left, right)
     strip_nulls(left)
-    assert (format_jsonb(left), format_jsonb(right)) == before
+    assert (left.text(), right.text()) == before
 
 
 def survives(oid: int, array: Array) -> None:
@@ -104,4 +104,4 @@ def test_array_order_is_total(a: list[int | None], b: list[int | None]) -> None:
 
 
 def test_numbers_keep_their_scale() -> None:
-    assert format_jsonb(Jsonb(Decimal("1.50"))) == "1.50"
+    assert Jsonb(Decimal("1.50")).text() == "1.50"

@@ -16,14 +16,13 @@ from shardforge.errors import QueryError
 from shardforge.json_texts import lexemes_text
 from shardforge.scheduler import sliced, yielding
 from shardforge.sql.functions.contrib import hstore
-from shardforge.sql.functions.json import binary
 from shardforge.sql.functions.json import binary_change as change
 from shardforge.sql.functions.textsearch import headline
 from shardforge.sql.functions.textsearch.parser import tokens
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib.hstore import parse_hstore
-from shardforge.sql.types.json.codecs import format_jsonb, parse_json, parse_jsonb
+from shardforge.sql.types.json.codecs import parse_json, parse_jsonb
 from shardforge.sql.types.json.long_trees import LongList, LongObject
 from shardforge.sql.types.values import Array, Jsonb
 from shardforge.storage.rows import valuecodec
@@ -143,7 +142,7 @@ def test_a_changed_document_is_long_too_and_equals_a_plain_one(name: str, text: 
     found = CHANGES[name](value, key)
     assert pacer.yields - before >= COUNT // 1_000
     assert isinstance(found.value, LongList | LongObject)
-    assert format_jsonb(found) == format_jsonb(expected)
+    assert found.text() == expected.text()
     assert (found, hash(found)) == (expected, hash(expected))
     key_of = keys.key_encoder([(oids.JSONB, False, False)])
     assert key_of([found]) == key_of([expected])
@@ -151,7 +150,7 @@ def test_a_changed_document_is_long_too_and_equals_a_plain_one(name: str, text: 
 
 def test_a_long_object_has_the_last_of_equal_keys_and_an_hstore_the_first() -> None:
     value = parse_jsonb('{"k1": 1, "ä2": 1, ' + OBJECT[1:-1] + ', "k1": 2}')
-    found = [binary.object_field_text(value, key) for key in ("k1", "ä2", "k2", "", "z" * 9)]
+    found = [Jsonb.member_text(value, key) for key in ("k1", "ä2", "k2", "", "z" * 9)]
     assert found == ["2", '["ä2", null]', None, None, None]
     assert hstore.fetch(parse_hstore("k1=>first," + TEXTS["hstore"]), "k1") == "first"
 
@@ -163,7 +162,7 @@ def test_long_documents_are_ordered_with_short_ones() -> None:
 
 
 def test_a_part_of_a_document_is_freed_later_when_it_goes_last(pacer: Noting) -> None:
-    part = binary.object_field(parse_jsonb('{"a": ' + LIST + "}"), "a")
+    part = Jsonb.member(parse_jsonb('{"a": ' + LIST + "}"), "a")
     for tree in pacer.trees:
         tree.clear()
     pacer.trees.clear()

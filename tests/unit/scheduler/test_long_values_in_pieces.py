@@ -27,7 +27,8 @@ from shardforge.sql.types import array, binary, money, numeric, oids, record
 from shardforge.sql.types.bits import bits_to_bytes, parse_bits
 from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
 from shardforge.sql.types.datetime.tokens import tokenize
-from shardforge.sql.types.json.codecs import format_tree, ordered_object
+from shardforge.sql.types.json.codecs import ordered_object
+from shardforge.sql.types.json.trees import format_tree
 from shardforge.sql.types.values import Array
 from tests.golden.calls import Settings, context
 from tests.yields import Counting

@@ -82,8 +82,13 @@ def row_description(columns: Iterable[tuple[bytes, int, int, int, int, int, int]
 CELLS_AT_ONCE: Final = 4096
 
 
-def data_rows(rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], bytes]], pieces: list[bytes]) -> int:
-    """Add DataRow messages to `pieces`, to be joined; returns their size. `encoders` make a column's values bytes."""
+def data_rows(
+    rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], bytes]], pieces: list[bytes], kind: bytes = b"D"
+) -> int:
+    """Add DataRow messages to `pieces`, to be joined; returns their size. `encoders` make a column's values bytes.
+
+    A tuple of a binary COPY is the same message, of the `kind` CopyData.
+    """
     columns = len(encoders)
     count = columns.to_bytes(2, "big")
     total = cells = 0
@@ -93,7 +98,7 @@ def data_rows(rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], 
         if cells > CELLS_AT_ONCE:
             cells = 0
             yield_point()
-        pieces.append(b"D")
+        pieces.append(kind)
         place = len(pieces)
         pieces.append(count)
         pieces.append(count)

@@ -482,7 +482,7 @@ class Conversation:
     def _answer_with(self, outcome: Outcome) -> bool:
         output = self.output
         if outcome.columns is not None:
-            output.add_rows(outcome.rows or (), output.shape(outcome.columns, ()), described=True)
+            output.add_rows(outcome.packed_rows or (), output.shape(outcome.columns, ()), described=True)
         output.complete(outcome.tag)
         return True
 

@@ -12,11 +12,16 @@ from shardforge.scheduler.yielding import parts
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
+from shardforge.sql.session.copy.binary import HEADER, TRAILER
+from shardforge.sql.session.copy.statement import BinaryOut
 from shardforge.sql.session.outcome import CopyIn, CopyOut
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
 _FLUSH, _SYNC = b"HS"
 """They mean nothing amid a COPY."""
+_BINARY = (1,)
+_FRAME_BYTES = 5
+"""A message's letter and length."""
 
 
 class OutOfStepError(NetworkError):
@@ -58,6 +63,31 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn, ignored: 
 async def send_copy(output: Output, copy: CopyOut) -> None:
     """COPY TO STDOUT."""
     output.add(backend.copy_response(b"H", copy.columns, binary=copy.binary))
+    await (_send_tuples(output, copy) if isinstance(copy, BinaryOut) else _send_pieces(output, copy))
+    output.add(backend.COPY_DONE)
+    output.complete(copy.tag())
+
+
+async def _send_tuples(output: Output, copy: BinaryOut) -> None:
+    """A message for each tuple. The header comes in the first message, as drivers expect."""
+    columns, header = copy.result_columns, HEADER
+    shape = output.shape(columns, _BINARY)
+    async for rows in copy.batches():
+        if header and rows:
+            pieces: list[bytes] = []
+            size = shape.write(rows[:1], pieces, b"d")
+            output.add(backend.header(b"d", len(header) + size - _FRAME_BYTES) + header)
+            skipped = _FRAME_BYTES
+            for piece in pieces:
+                output.add(piece[skipped:])
+                skipped = max(skipped - len(piece), 0)
+            rows, header = rows[1:], b""
+        await output.rows(rows, columns, _BINARY, b"d")
+    output.add(backend.copy_data(header + TRAILER))
+    await output.drained()
+
+
+async def _send_pieces(output: Output, copy: CopyOut) -> None:
     async with aclosing(copy.pieces()) as pieces:  # a change feed holds a snapshot
         async for piece in pieces:
             if isinstance(piece, list):
@@ -74,5 +104,3 @@ async def send_copy(output: Output, copy: CopyOut) -> None:
                     else:
                         output.add(backend.copy_data(line))
             await output.drained()
-    output.add(backend.COPY_DONE)
-    output.complete(copy.tag())

@@ -308,13 +308,15 @@ class Extended:
         if prepared is None or portal.ran or portal.cursor is not None:
             return False
         outcome = self.session.run_now(prepared, portal.params)
-        if outcome is None or (rows_max and outcome.rows and len(outcome.rows) > rows_max):
+        if outcome is None:
             return False
-        output = self.output
-        if outcome.rows:
-            self._add_now(portal, prepared, outcome.rows)
+        output, rows = self.output, outcome.packed_rows
+        if rows_max and rows and len(rows) > rows_max:
+            return False
+        if rows:
+            self._add_now(portal, prepared, rows)
         portal.ran = True
-        if rows_max and outcome.rows and len(outcome.rows) == rows_max:  # who has got as many is not told the end
+        if rows_max and rows and len(rows) == rows_max:  # who has got as many is not told the end
             output.add(backend.PORTAL_SUSPENDED)
         else:
             output.complete(outcome.tag)
@@ -378,9 +380,9 @@ class Extended:
             return None
         if prepared is not None and portal.cursor is None and not portal.ran:
             outcome = await session.run(prepared, portal.params, AS_FETCHED, declined=True)
-            if outcome.rows is not None and len(outcome.rows) <= rows_max:
+            if outcome.packed_rows is not None and len(outcome.packed_rows) <= rows_max:
                 portal.ran, portal.tag = True, outcome.tag
-                await self._send_portion(portal, outcome.rows, prepared.columns or (), rows_max)
+                await self._send_portion(portal, outcome.packed_rows, prepared.columns or (), rows_max)
                 return None
             portal.cursor = self._cursor(name, portal, outcome)
         await self._portion(name, portal, rows_max)

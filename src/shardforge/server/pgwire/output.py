@@ -214,14 +214,16 @@ class Output:
         """RowDescription."""
         self.add(self._shapes.of(columns, formats).description)
 
-    def add_rows(self, rows: Sequence[Row], shape: Shape, *, described: bool = False) -> None:
+    def add_rows(self, rows: Sequence[Row], shape: Shape, *, described: bool = False, kind: bytes = b"D") -> None:
         """Queue DataRow messages; `described`: behind a RowDescription."""
         pieces = [shape.description] if described else []
-        self._size += (len(shape.description) if described else 0) + backend.data_rows(rows, shape.encoders, pieces)
+        self._size += (len(shape.description) if described else 0) + shape.write(rows, pieces, kind)
         self._pieces += pieces  # all or none: a large row may be declined (`yielding.tried`)
 
-    async def rows(self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int]) -> None:
-        """DataRow messages."""
+    async def rows(
+        self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int], kind: bytes = b"D"
+    ) -> None:
+        """DataRow messages, or the same under another letter. The rows may be packed."""
         if not rows:
             return
         shape = self._shapes.of(columns, formats)
@@ -229,7 +231,7 @@ class Output:
         for start in range(0, len(rows), at_once):
             if start:
                 yield_point()  # a client that reads fast never makes this wait
-            self.add_rows(rows[start : start + at_once], shape)
+            self.add_rows(rows[start : start + at_once], shape, kind=kind)
             if self._size > WRITE_BYTES:
                 await self.drained()
 
@@ -238,16 +240,16 @@ class Output:
     ) -> str:
         """All rows and CommandComplete; returns the tag."""
         count = 0
-        if outcome.batches is not None:
+        if outcome.packed_batches is not None:
             assert columns is not None, "batches have columns"
-            async for batch in outcome.batches:
+            async for batch in outcome.packed_batches:
                 count += len(batch)
                 await self.rows(batch, columns, formats)
-        elif outcome.rows is not None and columns is not None:
-            count = len(outcome.rows)
-            await self.rows(outcome.rows, columns, formats)
+        elif outcome.packed_rows is not None and columns is not None:
+            count = len(outcome.packed_rows)
+            await self.rows(outcome.packed_rows, columns, formats)
         tag = outcome.complete(count)
-        if outcome.rows is not None and tag == "SELECT":
+        if outcome.packed_rows is not None and tag == "SELECT":
             tag = f"SELECT {count}"
         self.complete(tag)
         return tag

@@ -6,26 +6,45 @@ from collections.abc import Sequence
 
 from shardforge.server.formats import REMEMBERED_MAX, Encoder, encoder, expand
 from shardforge.server.pgwire import backend
+from shardforge.server.pgwire.row_writer import RowWriter
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.session.outcome import Row
 from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.types.cells import CellWriter
 from shardforge.sql.types.encodings import text_sender
 from shardforge.sql.types.registry import type_by_oid
+from shardforge.storage.rows.packing import packing_of
+from shardforge.telemetry import COMPILED
 
 
 class Shape:
     """How the rows of one statement travel in the formats asked for."""
 
-    __slots__ = ("columns", "description", "encoders", "version")
+    __slots__ = ("columns", "description", "encoders", "version", "writer")
 
     def __init__(
-        self, columns: Sequence[OutputColumn], encoders: list[Encoder], description: bytes, version: int
+        self,
+        columns: Sequence[OutputColumn],
+        encoders: list[Encoder],
+        writer: RowWriter | None,
+        description: bytes,
+        version: int,
     ) -> None:
         self.columns = columns
         self.encoders = encoders
+        self.writer = writer
+        """None in the plain build."""
         self.description = description
         """The RowDescription message."""
         self.version = version
         """The version of the settings that it depends on."""
+
+    def write(self, rows: Sequence[Row], pieces: list[bytes], kind: bytes = b"D") -> int:
+        """Add a message for each row, packed or not, to `pieces`; returns their size."""
+        if self.writer is not None:
+            return self.writer.write(rows, pieces, kind)
+        packing = packing_of(rows)
+        return backend.data_rows(rows if packing is None else packing.values(rows), self.encoders, pieces, kind)
 
 
 class Shapes:
@@ -51,9 +70,13 @@ class Shapes:
                 self._shapes.clear()
             forms = expand(formats, len(columns), "result")
             encoders = [self._encoder(column.type, form) for column, form in zip(columns, forms, strict=True)]
-            found = Shape(columns, encoders, _description(columns, forms, self.settings), self._version)
+            writer = RowWriter(self._cells(columns, forms), encoders) if COMPILED else None
+            found = Shape(columns, encoders, writer, _description(columns, forms, self.settings), self._version)
             self._shapes[key] = found
         return found
+
+    def _cells(self, columns: Sequence[OutputColumn], forms: Sequence[int]) -> list[CellWriter]:
+        return [CellWriter(column.type, form == 1, self.settings) for column, form in zip(columns, forms, strict=True)]
 
     def _encoder(self, type_oid: int, form: int) -> Encoder:
         found = self._encoders.get((type_oid, form))

@@ -36,6 +36,8 @@ from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators import Change
 from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.plan import Plan
+from shardforge.sql.plan.stored_rows import with_stored_rows
+from shardforge.storage.rows.packing import unpacked
 from shardforge.txn.bulk.loaded import Source
 
 T = TypeVar("T")
@@ -57,10 +59,10 @@ class Rows:
 class Executable:
     """A compiled plan."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, *, packed: bool = False) -> None:
         self.plan = plan
         compiler = Compiler()
-        self._root = compiler.compile(plan.root)
+        self._root = compiler.compile(with_stored_rows(plan.root, packed=packed))
         self._precautions = precautions_for(plan.root)
         self.has_effects = compiler.has_effects()
         """Whether it matters to others how many of its rows are taken."""
@@ -102,7 +104,7 @@ class Executable:
                 if max_rows and len(rows) >= max_rows:
                     del rows[max_rows:]
                     break
-        return Rows(len(rows), rows)
+        return Rows(len(rows), unpacked(rows))
 
     async def _change(self, root: Change, context: ExecContext, params: Sequence[Any]) -> Rows:
         assert context.transaction is not None, "a change is in a transaction"
@@ -404,6 +406,6 @@ class Executable:
         return context.large.explain(self._query, Run(context, params))
 
 
-def compile_plan(plan: Plan) -> Executable:
-    """The plan, ready to run."""
-    return Executable(plan)
+def compile_plan(plan: Plan, *, packed: bool = False) -> Executable:
+    """The plan, ready to run. `packed`: only `run` must give values; other ways may give packed rows."""
+    return Executable(plan, packed=packed)

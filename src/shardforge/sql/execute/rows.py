@@ -84,6 +84,9 @@ def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunct
     if len(offsets) > 1 and None not in offsets:
         pick = itemgetter(*[offset for offset in offsets if offset is not None])
         return lambda rows, ctx: list(map(pick, rows))
+    rest = [offset for offset in offsets[1:] if offset is not None]
+    if rest and len(rest) == len(offsets) - 1 and isinstance(outputs[0], tree.Const):  # as packed rows are
+        return _behind_constant(outputs[0].value, rest)
     if len(offsets) == 1:
         values = values_function(outputs[0], layout)
         return lambda rows, ctx: list(zip(values(rows, ctx), strict=True))
@@ -94,6 +97,11 @@ def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunct
     return lambda rows, ctx: [
         tuple([function(row, ctx) for function in functions]) for part in parts(rows) for row in part
     ]
+
+
+def _behind_constant(constant: Any, offsets: list[int]) -> RowsFunction:
+    last, pick = (constant,), itemgetter(-1, *offsets)
+    return lambda rows, ctx: [pick(row + last) for row in rows]
 
 
 def values_function(expression: Expression, layout: Layout) -> Callable[[Sequence[Row], Any], list[Any]]:

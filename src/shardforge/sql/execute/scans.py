@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
-from shardforge.sql.execute.expressions import Layout, compile_optional
+from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.own_rows import OwnLast, has_own
 from shardforge.sql.execute.pairs import fetched, pairs
@@ -16,7 +16,8 @@ from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
 from shardforge.sql.execute.row_reader import RowReader
-from shardforge.sql.execute.rows import RowsFunction, constant_test, filter_function, has_effects, may_wait
+from shardforge.sql.execute.rows import RowsFunction, constant_test, has_effects, may_wait
+from shardforge.sql.execute.scan_condition import ScanCondition
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.txn.coordinator import RemoteFilter
 
@@ -28,11 +29,9 @@ class TableScanOperator(Operator):
         super().__init__(node.columns)
         self.node = node
         self.access = AccessReader(node.table, node.access, layout or {})
-        self.reader = RowReader(node.table, node.attnums)
-        self.filter: RowsFunction | None = (
-            None if node.condition is None else filter_function(node.condition, self.layout)
-        )
-        self._test = compile_optional(node.condition, self.layout)
+        self._condition = ScanCondition(node)
+        self.reader: RowReader = self._condition.reader
+        self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
         self.fetches = bool(node.attnums)
         """Whether it needs anything of a row but that it is there."""
         self.may_wait = may_wait(node.condition)
@@ -67,21 +66,17 @@ class TableScanOperator(Operator):
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
         """The rows that pass the scan's condition."""
-        return rows if self.filter is None else self.filter(rows, run)
+        return self._condition.passing(rows, run)
 
     def rows(self, found: Pairs, run: Run) -> list[Row]:
         """The rows of those pairs that pass the scan's condition."""
-        return self.passing(self._decoded(found), run)
+        return self._condition.rows(found, run) if self.fetches else self.passing([()] * len(found), run)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
         """The row of each pair; None where it does not pass."""
-        rows, test = self._decoded(found), self._test
-        if test is None:
-            return list(rows)
-        return [row if test(row, run) else None for part in parts(rows) for row in part]
-
-    def _decoded(self, found: Pairs) -> list[Row]:
-        return self.reader.rows(found) if self.fetches else [()] * len(found)
+        if self.fetches:
+            return self._condition.aligned_rows(found, run)
+        return [() if self.passing([()], run) else None for _ in found]
 
     async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
         """The row of each entry of the index; None where it does not pass. Requires: the table owns all entries."""

@@ -345,8 +345,8 @@ class RemoteSession(Session):
         try:
             await self._lock_ahead(prepared, params)
             outcome = await super().run(prepared, params, declined=True)
-            if outcome.batches is not None:
-                outcome.batches = await begun(outcome.batches)
+            if outcome.packed_batches is not None:
+                outcome.packed_batches = await begun(outcome.packed_batches)
         except LeaderNeededError:
             self.behind = self.open and runs_here(prepared)
             raise

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Final, Protocol
 
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.storage.rows.packing import unpacked
 
 Row = tuple[Any, ...]
 
@@ -58,14 +59,35 @@ class CopyOut(Protocol):
         ...
 
 
+class Batches:
+    """Batches of rows as values, whether their source packs them or not."""
+
+    def __init__(self, source: AsyncIterator[Any]) -> None:
+        self._source = source
+
+    def __aiter__(self) -> Batches:
+        return self
+
+    async def __anext__(self) -> Any:
+        batch = await self._source.__anext__()
+        return unpacked(batch) if isinstance(batch, list) else batch  # COPY may have asked for Arrow's batches
+
+    async def aclose(self) -> None:
+        """No more rows will be taken."""
+        close = getattr(self._source, "aclose", None)
+        if close is not None:
+            await close()
+
+
 class Outcome:
     """The result of one statement. At most one of `rows`, `batches`, `copy_in`, `copy_out` is set.
 
     `rows` are all there are. `batches` are still to come: whoever consumes them calls `complete` with their number to
-    get the tag.
+    get the tag. Both give values. A server that can send packed rows (`storage.rows.packing`) takes `packed_rows` and
+    `packed_batches` instead.
     """
 
-    __slots__ = ("batches", "columns", "copy_in", "copy_out", "rows", "tag")
+    __slots__ = ("columns", "copy_in", "copy_out", "packed_batches", "packed_rows", "tag")
 
     def __init__(
         self,
@@ -78,14 +100,26 @@ class Outcome:
     ) -> None:
         self.tag = tag
         self.columns = columns
-        self.rows = rows
-        self.batches = batches
+        self.packed_rows = rows
+        self.packed_batches = batches
         self.copy_in = copy_in
         self.copy_out = copy_out
 
+    @property
+    def rows(self) -> list[Row] | None:
+        """All rows, as values."""
+        if self.packed_rows:
+            self.packed_rows = unpacked(self.packed_rows)
+        return self.packed_rows
+
+    @property
+    def batches(self) -> Batches | None:
+        """The rows to come, as values."""
+        return None if self.packed_batches is None else Batches(self.packed_batches)
+
     def complete(self, count: int) -> str:
         """The command tag after `count` rows were sent."""
-        return f"{self.tag} {count}" if self.batches is not None else self.tag
+        return f"{self.tag} {count}" if self.packed_batches is not None else self.tag
 
 
 def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:

@@ -2,26 +2,24 @@
 
 All are immutable and hashable, and compare as PostgreSQL does (interval only by its sort key: two unequal
 intervals can be equal in SQL). They know nothing of text or binary formats.
-Source: PostgreSQL 15, src/include/datatype/timestamp.h, src/backend/utils/adt/jsonb_util.c (compareJsonbContainers).
+Source: PostgreSQL 15, src/include/datatype/timestamp.h.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
-from functools import partial, total_ordering
-from itertools import chain
+from functools import partial
 from json import JSONDecoder
 from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
-from shardforge.scheduler.yielding import ROWS, each
-from shardforge.sql.types.json.long_trees import is_long, object_of
+from shardforge.sql.types.json.jsonb import Jsonb as Jsonb
+from shardforge.sql.types.json.long_trees import object_of
+from shardforge.sql.types.json.trees import JsonTree as JsonTree
 from shardforge.sql.types.json.windows import decoded
 from shardforge.storage.rows import valuecodec
-
-JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
 
 
 class Interval(NamedTuple):
@@ -123,74 +121,6 @@ class Range(NamedTuple):
 
 Multirange: TypeAlias = Sequence[Range]
 """Ranges in order, none of which is empty or touches the next; `frozen`."""
-
-_NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
-
-
-def members_of(tree: dict[str, JsonTree]) -> Iterable[tuple[str, JsonTree]]:
-    """`tree.items()`, yielding now and then."""
-    return tree.items() if len(tree) <= ROWS or is_long(tree) else each(list(tree.items()))
-
-
-def _key_parts(tree: JsonTree) -> Iterator[Any]:
-    """A flat key whose order is jsonb's: Object > Array > Boolean > Number > String > Null, sizes before contents."""
-    levels: list[Iterator[Any]] = [iter((tree,))]
-    while levels:
-        for value in levels[-1]:
-            if isinstance(value, str):
-                yield _STRING
-                yield value
-            elif isinstance(value, dict):
-                yield _OBJECT
-                yield len(value)
-                levels.append(chain.from_iterable(value.items()))
-                break
-            elif isinstance(value, list):
-                yield _ARRAY
-                yield len(value)
-                levels.append(iter(value))
-                break
-            else:
-                yield _NULL if value is None else _BOOLEAN if isinstance(value, bool) else _NUMBER
-                yield value
-        else:
-            levels.pop()
-
-
-@total_ordering
-class Jsonb:
-    """A jsonb value. `value` is a tree whose objects hold their keys in `json_key_order`, each key once."""
-
-    __slots__ = ("_key", "value")
-
-    def __init__(self, value: JsonTree) -> None:
-        self.value = value
-        self._key: Sequence[Any] | None = None
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Jsonb, (self.value,)
-
-    def sort_key(self) -> Any:
-        """A hashable key in jsonb's order."""
-        if self._key is None:
-            value = self.value
-            if isinstance(value, list) and not value:
-                self._key = (-1,)  # a historic quirk of PostgreSQL: below null
-            else:
-                self._key = frozen(_key_parts(value))
-        return self._key
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Jsonb) and self.sort_key() == other.sort_key()
-
-    def __lt__(self, other: Jsonb) -> bool:
-        return bool(self.sort_key() < other.sort_key())
-
-    def __hash__(self) -> int:
-        return hash(self.sort_key())
-
-    def __repr__(self) -> str:
-        return f"Jsonb({self.value!r})"
 
 
 _STORED_JSON = JSONDecoder(object_pairs_hook=object_of, parse_float=Decimal, parse_int=Decimal, strict=False)

@@ -185,13 +185,14 @@ class BlockReader:
             if column in layout.before:
                 before = layout.before[column]
                 begins = starts + (heads[before] if before else size)
-                found[column] = Column(_bytes_at(data, begins, starts + values - begins), nulls)
+                found[column] = Column(bytes_at(data, begins, starts + values - begins), nulls)
             else:
                 found[column] = Column(np.ascontiguousarray(values), nulls)
         return found
 
 
-def _bytes_at(data: npt.NDArray[np.uint8], begins: npt.NDArray[np.int64], lengths: npt.NDArray[np.int64]) -> pa.Array:
+def bytes_at(data: npt.NDArray[np.uint8], begins: npt.NDArray[np.int64], lengths: npt.NDArray[np.int64]) -> pa.Array:
+    """Pieces of some bytes, behind which `MARGIN` others lie, as an Arrow array of binary."""
     count = len(begins)
     width = int(lengths[0]) if count else 0
     if width and (lengths == width).all():

@@ -9,7 +9,7 @@ the time when the column was added), and those that the newest layout lacks are 
 
 An end is an offset in the row. A null's fixed place holds zeros and its variable part is empty.
 Invariant: decode(encode(row)) equals the row, numeric scale and array bounds included.
-Cost: four columns encode in 0.9 us and decode in 1 us; one fixed column is read in 0.3 us.
+The plain build decodes rows by `struct`, and the compiled one field by field (`fields`).
 Encoders and decoders are methods, not closures. Compiled closures are cycles, and would outlive their plans.
 """
 
@@ -22,10 +22,11 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
+from shardforge.storage.rows.fields import Columns as Columns
+from shardforge.storage.rows.fields import FieldReader, unknown_layout, unreadable
 from shardforge.storage.rows.valuecodec import Convert, Fixed, Variable, filler, fixed, null_bitmap, variable
+from shardforge.telemetry import COMPILED
 
-Columns = Sequence[tuple[int, int]]
-"""(column id, type oid) in attribute order."""
 Row = tuple[Any, ...]
 Encoder = Callable[[Sequence[Any]], bytes]
 Decoder = Callable[[bytes], Row]
@@ -201,7 +202,7 @@ class _RowDecoder:
         try:
             unpacked = self._unpack(data)
             if unpacked[0] != self._number:
-                raise _unknown_layout(unpacked[0])
+                raise unknown_layout(unpacked[0])
             if unpacked[1] != self._no_nulls:
                 return self._with_nulls(data, [*unpacked])
             if self._fixed_only:
@@ -215,7 +216,7 @@ class _RowDecoder:
             values += self._extras
             return self._ordered(values)
         except (struct.error, ValueError, ArithmeticError) as error:
-            raise StorageError(f"row cannot be read: {error}", "XX001") from error
+            raise unreadable(error) from error
 
     def _with_nulls(self, data: bytes, values: list[Any]) -> Row:
         nulls = int.from_bytes(values[1], "little")
@@ -250,7 +251,7 @@ class _Decodings:
         decoding = self._made.get(number)
         if decoding is None:
             if number >= len(self._layouts):
-                raise _unknown_layout(number)
+                raise unknown_layout(number)
             decoding = self._made[number] = _RowDecoder(self._layouts[number], self._wanted, self._constants)
         return decoding.decode(data)
 
@@ -280,18 +281,33 @@ class RowCodec:
         self.encode = _RowEncoder(self._layouts[-1]).encode
         self.decode = self.decoder(range(len(layouts[-1])))
 
+    @property
+    def width(self) -> int:
+        """The number of columns in the newest layout."""
+        return len(self._constants)
+
     def decoder(self, positions: Sequence[int]) -> Decoder:
         """A decoder to the newest layout's columns at `positions`, in that order; the rest is skipped.
 
         Raises: StorageError XX001 from the decoder, for bytes that are no row of this table.
         """
+        return self.reader(positions).decode if COMPILED else self.plain_decoder(positions)
+
+    def reader(self, positions: Sequence[int]) -> FieldReader:
+        """The reader of the columns at `positions`, among which `fields.KEY` and `fields.ROW` may stand."""
+        wanted, constants = self._wanted(positions)
+        return FieldReader([layout.columns for layout in self._layouts], wanted, constants)
+
+    def _wanted(self, positions: Sequence[int]) -> tuple[list[int], list[Any]]:
+        """The ids of some columns, and their values in rows that lack them."""
         # By number alone: a change from varchar to text, say, leaves older layouts as they are.
-        wanted = [self._layouts[-1].columns[position][0] for position in positions]
-        constants = [self._constants[position] for position in positions]
+        columns = self._layouts[-1].columns
+        wanted = [position if position < 0 else columns[position][0] for position in positions]
+        return wanted, [None if position < 0 else self._constants[position] for position in positions]
+
+    def plain_decoder(self, positions: Sequence[int]) -> Decoder:
+        """The decoder of the plain build."""
+        wanted, constants = self._wanted(positions)
         if len(self._layouts) == 1:
             return _RowDecoder(self._layouts[0], wanted, constants).decode
         return _Decodings(self._layouts, wanted, constants).decode
-
-
-def _unknown_layout(number: int) -> StorageError:
-    return StorageError(f"row has layout {number}, which the table does not have", "XX001")

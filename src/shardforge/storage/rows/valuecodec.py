@@ -52,7 +52,7 @@ class _Classes:
 
     interval: Callable[[int, int, int], Any] = staticmethod(lambda *parts: parts)
     timetz: Callable[[int, int], Any] = staticmethod(lambda *parts: parts)
-    jsonb: Callable[[Any], Any] = staticmethod(lambda tree: (tree,))
+    jsonb: Callable[[Any, bytes], Any] = staticmethod(lambda *parts: parts)
     long_json: Callable[[str], Any] = staticmethod(partial(json.loads, parse_float=Decimal, parse_int=Decimal))
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any] = staticmethod(lambda *parts: parts)
     range: Callable[[int, Any, Any], Any] = staticmethod(lambda *parts: parts)
@@ -63,13 +63,13 @@ def use_classes(
     *,
     interval: Callable[[int, int, int], Any],
     timetz: Callable[[int, int], Any],
-    jsonb: Callable[[Any], Any],
+    jsonb: Callable[[Any, bytes], Any],
     long_json: Callable[[str], Any],
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any],
     range: Callable[[int, Any, Any], Any],
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any],
 ) -> None:
-    """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree),
+    """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree, stored text),
     array(elements, dims, lower), range(flags, lower, upper) and record(fields, types, names).
 
     `long_json(text)` reads the tree of a long JSON text, and yields.
@@ -144,7 +144,7 @@ def fixed(oid: int) -> Fixed | None:
 
 
 def _decode_pairs(data: bytes) -> Sequence[tuple[str, str | None]]:
-    return frozen(map(tuple, _json_tree(data)))
+    return frozen(map(tuple, json_tree(data)))
 
 
 def _encode_lexemes(vector: Any) -> bytes:
@@ -154,7 +154,7 @@ def _encode_lexemes(vector: Any) -> bytes:
 def _decode_lexemes(data: bytes) -> Sequence[tuple[str, tuple[int, ...]]]:
     if len(data) <= _LARGE_JSON:
         return frozen([(lexeme, tuple(places)) for lexeme, places in json.loads(data)])
-    return frozen((lexeme, tuple(map(int, places))) for lexeme, places in _json_tree(data))
+    return frozen((lexeme, tuple(map(int, places))) for lexeme, places in json_tree(data))
 
 
 def _decode_numeric(data: bytes) -> Decimal:
@@ -189,8 +189,18 @@ _LARGE_JSON: Final = 100_000
 _parse_json: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, strict=False).decode
 
 
-def _json_tree(data: bytes) -> Any:
+def json_tree(data: bytes) -> Any:
+    """The tree of stored JSON. Raises: ValueError."""
     return _parse_json(data.decode()) if len(data) <= _LARGE_JSON else _Classes.long_json(sliced.decoded(data))
+
+
+def _encode_jsonb(value: Any) -> bytes:
+    return value.stored or sliced.encoded(_json_text(value.value))
+
+
+def _decode_jsonb(data: bytes) -> Any:
+    """A long text is parsed at once: that yields, which not everybody who looks into a value may do."""
+    return _Classes.jsonb(None, data) if 0 < len(data) <= _LARGE_JSON else _Classes.jsonb(json_tree(data), b"")
 
 
 def _encode_points(points: Any, head: bytes = b"") -> bytes:
@@ -220,9 +230,7 @@ _VARIABLE: Final[dict[str, Variable]] = {
     "hstore": Variable(lambda value: sliced.encoded(pairs_text(value)), _decode_pairs),
     "bytea": Variable(bytes, bytes),
     "numeric": Variable(lambda value: str(value).encode(), _decode_numeric),
-    "jsonb": Variable(
-        lambda value: sliced.encoded(_json_text(value.value)), lambda data: _Classes.jsonb(_json_tree(data))
-    ),
+    "jsonb": Variable(_encode_jsonb, _decode_jsonb),
     "path": Variable(
         lambda path: _encode_points(path[1], bytes((path[0],))),
         lambda data: (data[0] == 1, _decode_points(data, 1)),
@@ -302,10 +310,11 @@ _RANGE_HEAD: Final = struct.Struct("<BI")
 _COUNT: Final = struct.Struct("<I")
 
 
-def _bound(subtype: int) -> Variable:
-    width = fixed(subtype)
+def alone(oid: int) -> Variable:
+    """How one value of any type, fixed or variable, is encoded by itself."""
+    width = fixed(oid)
     if width is None:
-        return variable(subtype)
+        return variable(oid)
     packed, to_packed, from_packed = struct.Struct("<" + width.code), width.to_packed, width.from_packed
 
     def decode(data: bytes) -> Any:
@@ -316,7 +325,7 @@ def _bound(subtype: int) -> Variable:
 
 
 def _range(subtype: int) -> Variable:
-    encode_bound, decode_bound = _bound(subtype)
+    encode_bound, decode_bound = alone(subtype)
 
     def encode(value: Any) -> bytes:
         flags, lower, upper = value
@@ -350,7 +359,7 @@ _RECORD_HEAD: Final = struct.Struct("<HH")
 
 @lru_cache(maxsize=1024)
 def _fields(types: tuple[int, ...]) -> tuple[Variable, ...]:
-    return tuple(map(_bound, types))
+    return tuple(map(alone, types))
 
 
 def _encode_record(value: Any) -> bytes:

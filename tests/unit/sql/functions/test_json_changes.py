@@ -13,7 +13,7 @@ from shardforge.sql.functions.json import binary, binary_change
 from shardforge.sql.functions.json import build as json_build
 from shardforge.sql.functions.json.record import Column, record_reader
 from shardforge.sql.types import oids
-from shardforge.sql.types.json.codecs import format_jsonb, parse_jsonb
+from shardforge.sql.types.json.codecs import parse_jsonb
 from shardforge.sql.types.values import Array, Jsonb, Record
 from tests.golden.calls import Settings, context
 
@@ -23,7 +23,7 @@ CTX = context(Settings())
 def assigned(text: str | None, keys: list[str | None], new: str) -> str:
     value = None if text is None else parse_jsonb(text)
     in_array = (keys[0] or "").lstrip("-").isdigit()  # as if it had been written as a number
-    return format_jsonb(binary_change.assign_subscript(value, keys, parse_jsonb(new), in_array=in_array))
+    return binary_change.assign_subscript(value, keys, parse_jsonb(new), in_array=in_array).text()
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_aggregates_write_as_postgresql_does() -> None:
     pairs = [("b", 1), ("a", 2), ("b", 3)]
     assert aggregated("json_object_agg", (oids.TEXT, oids.INT4), pairs) == ('{ "b" : 1, "a" : 2, "b" : 3 }')
     found = aggregated("jsonb_object_agg", (oids.TEXT, oids.INT4), pairs)
-    assert format_jsonb(found) == '{"a": 2, "b": 3}'
+    assert found.text() == '{"a": 2, "b": 3}'
     with pytest.raises(QueryError, match="field name must not be null"):
         aggregated("json_object_agg", (oids.TEXT, oids.INT4), [(None, 1)])
 
@@ -95,7 +95,7 @@ def test_rows_become_objects() -> None:
     assert json_build.row_to_json(CTX, row) == '{"id":1,"name":"x","flag":null}'
     assert json_build.row_to_json_pretty(CTX, row, True) == '{"id":1,\n "name":"x",\n "flag":null}'
     tree = json_build.jsonb_builder(oids.RECORD)(CTX.settings, row)
-    assert format_jsonb(Jsonb(tree)) == '{"id": 1, "flag": null, "name": "x"}'
+    assert Jsonb(tree).text() == '{"id": 1, "flag": null, "name": "x"}'
 
 
 def test_build_functions_take_arguments_of_any_type() -> None:
@@ -104,7 +104,7 @@ def test_build_functions_take_arguments_of_any_type() -> None:
     build = json_build.json_build_object(arg_types, oids.JSON)
     assert build(CTX, *args) == '{"a" : 1, "b" : [1], "3" : null}'
     build_binary = json_build.jsonb_build_object(arg_types, oids.JSONB)
-    assert format_jsonb(build_binary(CTX, *args)) == '{"3": null, "a": 1, "b": [1]}'
+    assert build_binary(CTX, *args).text() == '{"3": null, "a": 1, "b": [1]}'
     with pytest.raises(QueryError, match="even number"):
         json_build.json_build_object((oids.TEXT,), oids.JSON)(CTX, "a")
 

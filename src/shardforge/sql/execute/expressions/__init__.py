@@ -21,6 +21,7 @@ from shardforge.sql.execute.expressions import (
     partitions,
     row_facts,
     shapes,
+    stored,
     values,
     xml,
 )
@@ -50,6 +51,7 @@ __all__ = [
     "partitions",
     "row_facts",
     "shapes",
+    "stored",
     "values",
     "xml",
 ]

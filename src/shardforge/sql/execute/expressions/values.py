@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Any
 
 from shardforge.errors import unsupported
@@ -100,6 +101,12 @@ def _row(expression: tree.RowExpr, layout: Layout) -> Function:
     args = [compile_expression(arg, layout) for arg in expression.args]
     types = tuple(arg.type for arg in expression.args)
     names = expression.names
+    offsets = [
+        layout[arg.column] for arg in expression.args if isinstance(arg, tree.ColumnRef) and arg.column in layout
+    ]
+    if len(offsets) == len(args) > 1:  # a whole row, mostly
+        pick = itemgetter(*offsets)
+        return lambda row, ctx: Record(pick(row), types, names)
     return lambda row, ctx: Record([arg(row, ctx) for arg in args], types, names)
 
 

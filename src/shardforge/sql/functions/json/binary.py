@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.json.codecs import format_tree
+from shardforge.sql.types.json.trees import format_tree
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.values import Array, Jsonb, JsonTree
 
@@ -63,11 +63,6 @@ def _text(found: Any) -> str | None:
     return None if found is _MISSING else as_text(found)
 
 
-def _field(value: Jsonb, key: str) -> Any:
-    tree = value.value
-    return tree.get(key, _MISSING) if isinstance(tree, dict) else _MISSING
-
-
 def _element(value: Jsonb, index: int) -> Any:
     tree = value.value
     if isinstance(tree, list) and -len(tree) <= index < len(tree):
@@ -96,32 +91,24 @@ def step_into(tree: Any, key: str) -> Any:
     return _MISSING
 
 
-def _path(value: Jsonb, path: Sequence[str | None]) -> Any:
-    tree: Any = value.value
+def _path(value: Jsonb, path: Sequence[str | None]) -> Jsonb | None:
     for key in path:
         if key is None:
-            return _MISSING
-        tree = step_into(tree, key)
-        if tree is _MISSING:
-            return _MISSING
-    return tree
+            return None
+        found = value.member(key) if value.is_object() else _jsonb(step_into(value.value, key))
+        if found is None:
+            return None
+        value = found
+    return value
 
 
 def jsonb_subscript(value: Jsonb | None, keys: Sequence[str | None]) -> Jsonb | None:
     """value[key]...: NULL when anything on the way is missing or NULL."""
-    return None if value is None else _jsonb(_path(value, keys))
+    return None if value is None else _path(value, keys)
 
 
-@implements("jsonb_object_field")
-def object_field(value: Jsonb, key: str) -> Jsonb | None:
-    """value -> 'key'."""
-    return _jsonb(_field(value, key))
-
-
-@implements("jsonb_object_field_text")
-def object_field_text(value: Jsonb, key: str) -> str | None:
-    """value ->> 'key'."""
-    return _text(_field(value, key))
+implements("jsonb_object_field")(Jsonb.member)
+implements("jsonb_object_field_text")(Jsonb.member_text)
 
 
 @implements("jsonb_array_element")
@@ -139,13 +126,14 @@ def array_element_text(value: Jsonb, index: int) -> str | None:
 @implements("jsonb_extract_path")
 def extract_path(value: Jsonb, path: Array) -> Jsonb | None:
     """value #> path."""
-    return _jsonb(_path(value, path.elements))
+    return _path(value, path.elements)
 
 
 @implements("jsonb_extract_path_text")
 def extract_path_text(value: Jsonb, path: Array) -> str | None:
     """value #>> path."""
-    return _text(_path(value, path.elements))
+    found = _path(value, path.elements)
+    return None if found is None else found.unquoted()
 
 
 # Comparison, containment, existence -------------------------------------------------------------------
@@ -187,6 +175,10 @@ def _contains(whole: JsonTree, part: JsonTree) -> bool:
 @implements("jsonb_contains")
 def contains(whole: Jsonb, part: Jsonb) -> bool:
     """whole @> part. At the root an array may contain a bare scalar."""
+    if whole.stored:
+        known = whole.contains_by_text(part)
+        if known is not None:
+            return known
     a, b = whole.value, part.value
     if isinstance(a, list) and is_scalar(b):
         return any(_same_scalar(item, b) for some in parts(a) for item in some)
@@ -208,7 +200,7 @@ def _exists(tree: JsonTree, key: str | None) -> bool:
 @implements("jsonb_exists")
 def exists(value: Jsonb, key: str) -> bool:
     """value ? key: a key of an object, or a string in an array."""
-    return _exists(value.value, key)
+    return value.member(key) is not None if value.is_object() else _exists(value.value, key)
 
 
 @implements("jsonb_exists_any")

@@ -22,16 +22,20 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.cells import json_timestamp, offsets_of
 from shardforge.sql.types.datetime.text import format_date, format_timestamp, format_timestamptz
 from shardforge.sql.types.datetime.timezone import session_zone
-from shardforge.sql.types.json.codecs import format_jsonb, json_number, ordered_object, parse_tree, quote
-from shardforge.sql.types.json.long_trees import list_of
+from shardforge.sql.types.json.codecs import json_number, ordered_object, parse_tree, quote
+from shardforge.sql.types.json.long_trees import json_key_order, list_of
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.telemetry import COMPILED
 
 Writer = Callable[[TypeSettings, Any], str]
 Builder = Callable[[TypeSettings, Any], JsonTree]
 
 _NUMBERS = frozenset((oids.INT2, oids.INT4, oids.INT8, oids.FLOAT4, oids.FLOAT8, oids.NUMERIC))
+_INTEGERS = frozenset((oids.INT2, oids.INT4, oids.INT8))
+_TEXTS = frozenset((oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.NAME))
 _NOT_KEYS = frozenset((oids.JSON, oids.JSONB, oids.RECORD))
 
 
@@ -39,18 +43,28 @@ def _moment_text(oid: int) -> Writer | None:
     if oid == oids.DATE:
         return lambda _settings, value: format_date(value)
     if oid == oids.TIMESTAMP:
-        return lambda _settings, value: format_timestamp(value, "T")
+        return _timestamp_text
     if oid == oids.TIMESTAMPTZ:
-        return lambda settings, value: format_timestamptz(value, session_zone(settings.timezone), "T")
+        return _timestamptz_text
     return None
 
 
+def _timestamp_text(_settings: TypeSettings, value: int) -> str:
+    return (json_timestamp(value, None) if COMPILED else None) or format_timestamp(value, "T")
+
+
+def _timestamptz_text(settings: TypeSettings, value: int) -> str:
+    found = json_timestamp(value, offsets_of(settings.timezone)) if COMPILED else None
+    return found or format_timestamptz(value, session_zone(settings.timezone), "T")
+
+
+@lru_cache(maxsize=512)
 def plain_text(oid: int) -> Writer:
     """The text a value has inside a JSON string."""
     moment = _moment_text(oid)
     if moment is not None:
         return moment
-    if oid in (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.NAME):
+    if oid in _TEXTS:
         return lambda _settings, value: str(value)
     return lambda settings, value: types.output_function(oid, settings)(value)
 
@@ -60,12 +74,16 @@ def json_writer(oid: int) -> Writer:
     """The function that writes a non-null value of a type as JSON text."""
     if oid == oids.BOOL:
         return lambda _settings, value: "true" if value else "false"
+    if oid in _INTEGERS:
+        return lambda _settings, value: f"{value:d}"
     if oid in _NUMBERS:
         return _number_writer(oid)
+    if oid in _TEXTS:
+        return lambda _settings, value: quote(value)
     if oid == oids.JSON:
         return lambda _settings, value: str(value)
     if oid == oids.JSONB:
-        return lambda _settings, value: format_jsonb(value)
+        return lambda _settings, value: value.text()
     if oid == oids.HSTORE:  # as its cast has it
         return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
@@ -82,8 +100,10 @@ def _is_record(oid: int) -> bool:
 
 
 def _number_writer(oid: int) -> Writer:
+    output = types.codec(oid).output
+
     def write(settings: TypeSettings, value: Any) -> str:
-        text = types.output_function(oid, settings)(value)
+        text = output(settings)(value)
         return text if text[-1].isdigit() else quote(text)
 
     return write
@@ -113,11 +133,17 @@ def _write_record(settings: TypeSettings, value: Any) -> str:
     return _record_text(settings, value, ",")
 
 
+@lru_cache(maxsize=256)
+def _field_writers(names: tuple[str, ...], field_types: tuple[int, ...]) -> list[tuple[str, Writer]]:
+    """The text before each field of a record, and the writer of its value."""
+    return [(f"{quote(name)}:", json_writer(oid)) for name, oid in zip(names, field_types, strict=True)]
+
+
 def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
     assert isinstance(value, Record), "rows that reach JSON know their fields"
     fields = [
-        f"{quote(name)}:{_write_item(json_writer(oid), settings, item)}"
-        for name, oid, item in zip(value.names, value.types, value, strict=True)
+        name + ("null" if item is None else write(settings, item))
+        for (name, write), item in zip(_field_writers(value.names, value.types), value, strict=True)
     ]
     return sliced.enclosed("{", fields, separator, "}")
 
@@ -127,7 +153,7 @@ def jsonb_builder(oid: int) -> Builder:
     """The function that makes a jsonb tree of a non-null value of a type."""
     if oid == oids.BOOL:
         return lambda _settings, value: bool(value)
-    if oid in (oids.INT2, oids.INT4, oids.INT8):
+    if oid in _INTEGERS:
         return lambda _settings, value: Decimal(value)
     if oid in _NUMBERS:
         return _number_builder(oid)
@@ -166,12 +192,17 @@ def _array_builder(build: Builder) -> Builder:
 
 def _build_record(settings: TypeSettings, value: Any) -> JsonTree:
     assert isinstance(value, Record), "rows that reach JSON know their fields"
-    return ordered_object(
-        [
-            (name, None if item is None else jsonb_builder(oid)(settings, item))
-            for name, oid, item in zip(value.names, value.types, value, strict=True)
-        ]
-    )
+    return {
+        name: None if (item := value[place]) is None else build(settings, item)
+        for name, place, build in _field_builders(value.names, value.types)
+    }
+
+
+@lru_cache(maxsize=256)
+def _field_builders(names: tuple[str, ...], field_types: tuple[int, ...]) -> list[tuple[str, int, Builder]]:
+    """The name, place and builder of each field of a record, in jsonb's order. Of equal names the last one stays."""
+    places = sorted(range(len(names)), key=lambda place: json_key_order(names[place]))
+    return [(names[place], place, jsonb_builder(field_types[place])) for place in places]
 
 
 # Functions of one value -----------------------------------------------------------------------------
@@ -226,6 +257,8 @@ def array_to_json_pretty(arg_types: tuple[int, ...], _result_type: int) -> Calla
 
 def key_text(settings: TypeSettings, oid: int, value: Any) -> str:
     """An object key's text; only scalars can be keys."""
+    if oid in _TEXTS:
+        return str(value)
     if oid in _NOT_KEYS or _is_record(oid) or types.is_array(oid):
         raise QueryError("key value must be scalar, not array, composite, or json", "22023")
     if oid == oids.BOOL:
@@ -249,7 +282,7 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
 
     def call(ctx: EvalContext, *values: Any) -> str:
         _even("json_build_object", len(values))
-        parts = []
+        settings, parts = ctx.settings, []
         for at in each(range(0, len(values), 2)):
             if values[at] is None:
                 raise QueryError(
@@ -257,8 +290,8 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
                     "22023",
                     hint="Object keys should be text.",
                 )
-            key = quote(key_text(ctx.settings, arg_types[at], values[at]))
-            parts.append(f"{key} : {_write_item(writers[at + 1], ctx.settings, values[at + 1])}")
+            key, item = quote(key_text(settings, arg_types[at], values[at])), values[at + 1]
+            parts.append(f"{key} : {'null' if item is None else writers[at + 1](settings, item)}")
         return sliced.enclosed("{", parts, ", ", "}")
 
     return call

@@ -21,8 +21,8 @@ from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.base import TypeSettings
-from shardforge.sql.types.json.codecs import format_tree
 from shardforge.sql.types.json.text import Node, scan
+from shardforge.sql.types.json.trees import format_tree
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
 

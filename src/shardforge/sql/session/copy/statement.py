@@ -45,6 +45,7 @@ from shardforge.sql.types.registry import (
     output_function,
     send_function,
 )
+from shardforge.storage.rows.packing import unpacked
 
 Node = dict[str, Any]
 
@@ -100,7 +101,7 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
 
 
 def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> Outcome:
-    return Outcome(copy_out=(_BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
+    return Outcome(copy_out=(BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
 
 
 def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
@@ -154,6 +155,7 @@ class _Out:
 
     def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
         self.columns = len(columns)
+        self.result_columns = columns
         self._settings = settings
         self._outcome = outcome
         self._names = [column.name for column in columns]
@@ -161,13 +163,14 @@ class _Out:
         self._form = form
         self._count = 0
 
-    async def _batches(self) -> AsyncIterator[list[Row]]:
-        if self._outcome.batches is None:
-            rows = self._outcome.rows or []
+    async def batches(self) -> AsyncIterator[list[Row]]:
+        """The rows, which may be packed."""
+        if self._outcome.packed_batches is None:
+            rows = self._outcome.packed_rows or []
             self._count += len(rows)
             yield rows
             return
-        async for rows in self._outcome.batches:
+        async for rows in self._outcome.packed_batches:
             self._count += len(rows)
             yield rows
 
@@ -188,10 +191,10 @@ class _TextOut(_Out):
         encoding = self._form.encoding
         if self._form.header:
             yield encode(header_writer(self._form)(self._names), encoding)
-        async for rows in self._batches():
+        async for rows in self.batches():
             records = [
                 [None if v is None else out(v) for v, out in zip(row, outputs, strict=True)]
-                for part in parts(rows)
+                for part in parts(unpacked(rows))
                 for row in part
             ]
             try:
@@ -203,22 +206,20 @@ class _TextOut(_Out):
                 yield encode(lines, encoding)
 
 
-class _BinaryOut(_Out):
-    """COPY TO STDOUT in binary: a piece a row, the header before the first, as drivers expect."""
+class BinaryOut(_Out):
+    """COPY TO in binary. A server may take `batches` instead of `pieces`: a tuple has the form of a DataRow."""
 
     binary = True
 
     async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
-        """Tuples, and the trailer."""
-        senders = [send_function(type_oid, self._settings) for type_oid in self._types]
-        write = tuple_writer(senders)
-        due = HEADER
-        async for rows in self._batches():
-            for row in rows:
-                pieces = [due, *write(row)]
+        """The header, a piece for each tuple, and the trailer."""
+        write = tuple_writer([send_function(type_oid, self._settings) for type_oid in self._types])
+        yield HEADER
+        async for rows in self.batches():
+            for row in unpacked(rows):
+                pieces = write(row)
                 yield b"".join(pieces) if sum(map(len, pieces)) <= sliced.PIECE else pieces
-                due = b""
-        yield due + TRAILER
+        yield TRAILER
 
 
 async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> Outcome:

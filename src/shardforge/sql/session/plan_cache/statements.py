@@ -148,7 +148,7 @@ def planned(
     catalog = environment.catalog
     plan_ = plan(bound, catalog, replica=environment.settings.replica)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
-    executable, later_free = compile_plan(plan_), None
+    executable, later_free = compile_plan(plan_, packed=environment.variables is None), None
     if len(statement.text) > LONG_TEXT:
         free_tree_later([bound, plan_])
         later_free = LaterFree(executable)

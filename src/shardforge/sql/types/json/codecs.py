@@ -2,7 +2,8 @@
 
 json is validated and kept as typed. jsonb is a tree: object keys by length then bytes with the last duplicate
 kept, numbers as Decimal with their scale (1e5 is 100000, as numeric reads it), no \\u0000. Trees are built by
-`parse_tree` and written by `format_tree`; a tree in a Jsonb is never changed. Source: PostgreSQL 15, section 8.14.
+`parse_tree` and written by `trees.format_tree`; a tree in a Jsonb is never changed.
+Source: PostgreSQL 15, section 8.14.
 """
 
 from __future__ import annotations
@@ -13,16 +14,13 @@ from collections.abc import Callable
 from decimal import Context, Decimal, InvalidOperation
 from functools import lru_cache
 from itertools import groupby
-from json.encoder import encode_basestring
 from operator import itemgetter
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.json_texts import json_string
 from shardforge.scheduler import sliced
-from shardforge.scheduler.chunks import frozen, in_order
-from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import ROWS, each, yield_point
+from shardforge.scheduler.chunks import in_order
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
@@ -32,7 +30,7 @@ from shardforge.sql.types.json.outline import has_odd_escape
 from shardforge.sql.types.json.text import Node, scan, too_deep, unsupported_escape
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.values import Jsonb, JsonTree, members_of
+from shardforge.sql.types.values import Jsonb, JsonTree
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383
@@ -142,32 +140,6 @@ def parse_json(text: str) -> str:
 quote = json_string
 
 
-def format_tree(tree: JsonTree) -> str:
-    """The text of a jsonb tree."""
-    if isinstance(tree, str):
-        return encode_basestring(tree) if len(tree) <= STRETCH else quote(tree)
-    if tree is None:
-        return "null"
-    if tree is True:
-        return "true"
-    if tree is False:
-        return "false"
-    if isinstance(tree, Decimal):
-        return format(tree, "f")
-    yield_point()
-    if isinstance(tree, dict):
-        if len(tree) <= ROWS:
-            return sliced.enclosed("{", [f"{quote(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")
-        return sliced.enclosed("{", frozen(f"{quote(k)}: {format_tree(v)}" for k, v in members_of(tree)), ", ", "}")
-    items = list(map(format_tree, tree)) if len(tree) <= ROWS else frozen(map(format_tree, each(tree)))
-    return sliced.enclosed("[", items, ", ", "]")
-
-
-def format_jsonb(value: Jsonb) -> str:
-    """Writes jsonb."""
-    return format_tree(value.value)
-
-
 def _json_receiver(settings: TypeSettings) -> Receive:
     read = text_receiver(settings)
     return lambda data: parse_json(read(data))
@@ -215,9 +187,9 @@ CODECS: tuple[Codec, ...] = (
     Codec(
         oids.JSONB,
         input=plain(parse_jsonb),
-        output=plain(format_jsonb),
+        output=plain(Jsonb.text),
         receive=_versioned_receiver("jsonb", parse_jsonb),
-        send=_versioned_sender(format_jsonb),
+        send=_versioned_sender(Jsonb.text),
         sort_key=Jsonb.sort_key,
     ),
     Codec(

@@ -1,0 +1,178 @@
+"""The condition of a scan, evaluated on as little of each stored row as it takes.
+
+    simple comparisons on the bytes -> the rest, on the columns that it names -> all columns of the rows that pass
+
+Invariant: parts are moved forward only if they cannot fail, and not at all where the condition has side effects.
+"""
+
+from __future__ import annotations
+
+import operator
+from typing import Any, Final, final
+
+from shardforge.scheduler.yielding import parts
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.access import Pairs
+from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
+from shardforge.sql.execute.expressions import Function, compile_expression, compile_optional, layout_of
+from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.row_reader import RowReader
+from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.plan.comparisons import without_relabel
+from shardforge.sql.plan.nodes import TableScan
+from shardforge.sql.plan.stored_rows import CarryingScan
+from shardforge.storage.rows.fields import FieldReader, is_integer, is_text
+
+_LEAST: Final = -(1 << 63)
+_GREATEST: Final = (1 << 63) - 1
+_OPERATORS: Final[dict[Any, str]] = {
+    operator.eq: "=",
+    operator.ne: "<>",
+    operator.lt: "<",
+    operator.le: "<=",
+    operator.gt: ">",
+    operator.ge: ">=",
+}
+_MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
+_SPARED_MIN: Final = 3
+"""The rest of a condition has its own decoding if that spares so many columns of the rows that fail."""
+
+
+@final
+class _Test:
+    """A part of a condition that looks at the bytes of one column."""
+
+    def __init__(self, attnum: int, test: str, operand: Expression | None = None) -> None:
+        self.attnum = attnum
+        self._test = test
+        """An operator, "null" or "not null"."""
+        self._operand: Function | None = None if operand is None else compile_expression(operand, {})
+
+    def passing(self, reader: FieldReader, place: int, pairs: Pairs, ctx: Any) -> Pairs:
+        """The rows for which it is true."""
+        test, operand = self._test, self._operand
+        if operand is None:
+            return reader.null(pairs, place, test == "null")
+        value = operand((), ctx)
+        if value is None:
+            return []
+        if isinstance(value, str):
+            return reader.equal(pairs, place, value, test == "=")
+        number = int(value)
+        low = _LEAST if test in ("<", "<=") else number + 1 if test == ">" else number
+        high = _GREATEST if test in (">", ">=") else number - 1 if test == "<" else number
+        return [] if low > high else reader.within(pairs, place, low, high, test != "<>")
+
+
+def _test_of(part: Expression, attnums: dict[ColumnId, int], first: bool) -> _Test | None:
+    """The part as a test, if it is one. `first`: only tests come before it, so its operand may be any expression."""
+    if isinstance(part, tree.NullTest) and not part.row:
+        attnum = _attnum(part.arg, attnums)
+        return _Test(attnum, "not null" if part.negated else "null") if attnum else None
+    if isinstance(part, tree.BoolOp) and part.op == "not":
+        attnum = _attnum(part.args[0], attnums)
+        return _Test(attnum, "=", tree.Const(False, part.type)) if attnum else None
+    attnum = _attnum(part, attnums)
+    if attnum:
+        return _Test(attnum, "=", tree.Const(True, part.type))
+    if not isinstance(part, tree.Call) or len(part.args) != 2 or part.proc >= FIRST_USER_OID or part.spread:
+        return None
+    test = _OPERATORS.get(implementation_for(part).call)
+    if test is None:
+        return None
+    column, operand = part.args[0], part.args[1]
+    if not _attnum(column, attnums):
+        column, operand, test = operand, column, _MIRRORED.get(test, test)
+    attnum = _attnum(column, attnums)
+    if not attnum or not walk.references(operand).isdisjoint(attnums):
+        return None
+    if not first and not all(isinstance(node, _LEAVES) for node in walk.nodes(operand)):
+        return None
+    integers = is_integer(column.type) and is_integer(operand.type)
+    texts = is_text(column.type) and is_text(operand.type) and test in ("=", "<>")
+    return _Test(attnum, test, operand) if integers or texts else None
+
+
+def _attnum(expression: Expression, attnums: dict[ColumnId, int]) -> int:
+    """The number of the stored column that an expression is; else 0."""
+    found = without_relabel(expression)
+    return max(attnums.get(found.column, 0), 0) if isinstance(found, tree.ColumnRef) else 0
+
+
+@final
+class ScanCondition:
+    """Makes the rows of a scan that pass its condition."""
+
+    def __init__(self, scan: TableScan) -> None:
+        self.reader = RowReader(scan.table, scan.attnums, scan.carried if isinstance(scan, CarryingScan) else ())
+        layout = layout_of(scan.columns)
+        self._whole = compile_optional(scan.condition, layout)
+        self._late = self._whole
+        """The part of the condition that is evaluated on the rows of `reader`."""
+        self._tests: list[_Test] = []
+        self._fields: FieldReader | None = None
+        self._early: tuple[RowReader, Function] | None = None
+        """The reader of the columns that the rest of the condition names, and that rest."""
+        if scan.condition is None or may_wait(scan.condition):
+            return
+        attnums = dict(zip(scan.columns, scan.attnums, strict=True))
+        others: list[Expression] = []
+        for part in walk.conjuncts(scan.condition):
+            test = _test_of(part, attnums, not others)
+            if test is None:
+                others.append(part)
+            else:
+                self._tests.append(test)
+        if self._tests:
+            position = stored_positions(scan.table)
+            self._fields = row_codec(scan.table).reader([position[test.attnum] for test in self._tests])
+        rest = walk.conjunction(others)
+        self._late = None
+        if rest is None:
+            return
+        named = walk.references(rest)
+        columns = tuple([column for column in scan.columns if column in named])
+        if len(scan.columns) - len(columns) >= _SPARED_MIN:
+            reader = RowReader(scan.table, [attnums[column] for column in columns])
+            self._early = reader, compile_expression(rest, layout_of(columns))
+        else:
+            self._late = compile_expression(rest, layout) if self._tests else self._whole
+
+    def _narrowed(self, pairs: Pairs, ctx: Any) -> Pairs:
+        """The stored rows that pass the tests, and the part of the condition that has its own decoding."""
+        fields = self._fields
+        if fields is not None:
+            for place, test in enumerate(self._tests):
+                if pairs:
+                    pairs = test.passing(fields, place, pairs, ctx)
+        if self._early is None:
+            return pairs
+        reader, passes = self._early
+        return [pair for part in parts(pairs) for pair in part if passes(reader.row(pair[0], pair[1]), ctx)]
+
+    def rows(self, pairs: Pairs, ctx: Any) -> list[Row]:
+        """The rows that pass."""
+        return _kept(self.reader.rows(self._narrowed(pairs, ctx)), self._late, ctx)
+
+    def aligned_rows(self, pairs: Pairs, ctx: Any) -> list[Row | None]:
+        """The row of each pair; None where it does not pass."""
+        narrowed, late = self._narrowed(pairs, ctx), self._late
+        rows: list[Any] = self.reader.rows(narrowed)
+        if late is not None:
+            rows = [row if late(row, ctx) else None for part in parts(rows) for row in part]
+        if len(narrowed) == len(pairs):
+            return rows
+        by_key = {pair[0]: row for pair, row in zip(narrowed, rows, strict=True)}
+        return [by_key.get(pair[0]) for pair in pairs]
+
+    def passing(self, rows: list[Row], ctx: Any) -> list[Row]:
+        """Those rows of `reader` that pass."""
+        return _kept(rows, self._whole, ctx)
+
+
+def _kept(rows: list[Row], test: Function | None, ctx: Any) -> list[Row]:
+    return rows if test is None else [row for part in parts(rows) for row in part if test(row, ctx)]

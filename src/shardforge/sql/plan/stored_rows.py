@@ -1,0 +1,282 @@
+"""A pass over the finished plan of a query that leaves columns in their stored rows until somebody looks at them.
+
+A scan then gives the stored row as one column, beside the values that conditions, joins and sorts need. The other
+columns are decoded behind a top-N sort, or never: the result's rows are packed (`storage.rows.packing`).
+EXPLAIN shows the plan as it was before this pass.
+
+Invariant: a node that this pass does not know gets the same columns, as values, in the same order as before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.missing import missing_values
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.types import oids
+from shardforge.storage.rows.packing import VALUE, Packing
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storage.rows.valuecodec import fixed
+
+STORED_ROW: Final = -7
+"""The column number that stands for the stored row."""
+CARRIED_MIN: Final = 3
+"""Fewer columns are decoded sooner than their row is carried along."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CarryingScan(nodes.TableScan):
+    """A scan whose last column is the stored row. Only the columns `carried` will be read from that."""
+
+    carried: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredField:
+    """A column of the stored row in `row`, by its position in the table's newest layout."""
+
+    row: tree.ColumnRef
+    codec: RowCodec
+    position: int
+    type: int
+    typmod: int = -1
+
+
+class _Carrying(NamedTuple):
+    """A rewritten node, and the columns that can be read from stored rows among its own."""
+
+    node: Node
+    fields: dict[ColumnId, StoredField]
+
+
+_INPUTS: Final[dict[type, tuple[str, ...]]] = {
+    nodes.Filter: ("input",),
+    nodes.Limit: ("input",),
+    nodes.Sort: ("input",),
+    nodes.Materialize: ("input",),
+    nodes.Apply: ("input",),
+    nodes.With: ("body",),
+    nodes.HashJoin: ("left", "right"),
+    nodes.NestedLoop: ("left", "right"),
+    nodes.IndexJoin: ("left", "scan"),
+}
+"""The nodes that pass their inputs' columns on, with the fields that hold those inputs."""
+
+
+def with_stored_rows(root: Node, *, packed: bool) -> Node:
+    """The plan with late decoding. `packed`: its rows may be packed."""
+    if isinstance(root, nodes.Modification | nodes.Merge):
+        return root
+    rewriter = _Rewriter()
+    if not packed or len(root.columns) < CARRIED_MIN:
+        return rewriter.values(root)
+    node, fields = rewriter.carrying(root, set(), kept=False)
+    return _packed(node, fields, root.columns) if fields else _decoded(node, fields, root.columns)
+
+
+def _packed(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[ColumnId]) -> Node:
+    slots: dict[ColumnId, int] = {}
+    codecs: dict[int, RowCodec] = {}
+    places = []
+    for column in columns:
+        field = fields.get(column)
+        slot = slots.setdefault(column if field is None else field.row.column, len(slots) + 1)
+        places.append((slot, VALUE if field is None else field.position))
+        if field is not None:
+            codecs[slot] = field.codec
+    packing = tree.Const(Packing(codecs, places), oids.INTERNAL)
+    return _projected(node, {ColumnId(STORED_ROW): packing, **{column: tree.ColumnRef(column, 0) for column in slots}})
+
+
+def _decoded(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[ColumnId]) -> Node:
+    """The node with exactly these columns, as values."""
+    if node.columns == tuple(columns):
+        return node
+    present = set(node.columns)
+    outputs: list[Any] = [tree.ColumnRef(column, 0) if column in present else fields[column] for column in columns]
+    return nodes.Project(columns=tuple(columns), rows=node.rows, order=node.order, input=node, outputs=tuple(outputs))
+
+
+def _projected(node: Node, outputs: dict[ColumnId, Expression]) -> Node:
+    """The node with constants and some of its columns; one projection does for two if that drops no computation."""
+    if isinstance(node, nodes.Project):
+        own = dict(zip(node.columns, node.outputs, strict=True))
+        if all(column in outputs or _passed(value) is not None for column, value in own.items()):
+            merged = tuple(own.get(column, value) for column, value in outputs.items())
+            return replace(node, columns=tuple(outputs), outputs=merged)
+    return nodes.Project(columns=tuple(outputs), rows=node.rows, input=node, outputs=tuple(outputs.values()))
+
+
+def _passed(output: Expression) -> ColumnId | None:
+    """The column that an output passes on unchanged."""
+    while isinstance(output, tree.Relabel):
+        output = output.arg
+    return output.column if isinstance(output, tree.ColumnRef) else None
+
+
+def _others(node: Node, inputs: Iterable[str]) -> dict[str, Any]:
+    """The fields of a node, but for its columns and these inputs."""
+    skipped = {"columns", "order", *inputs}
+    return {name: getattr(node, name) for name in walk.field_names(type(node)) or () if name not in skipped}
+
+
+def _passed_inputs(node: Node) -> tuple[str, ...]:
+    """The fields with the inputs whose columns a node gives."""
+    names = _INPUTS[type(node)]
+    return names[:1] if getattr(node, "kind", "") in ("semi", "anti") else names
+
+
+def _passes_on(node: Node) -> bool:
+    """Whether the node's columns begin with those of its inputs, and come from no other plan."""
+    if type(node) not in _INPUTS:
+        return False
+    others = _others(node, (*_INPUTS[type(node)], "plan"))
+    passed = tuple(column for name in _passed_inputs(node) for column in getattr(node, name).columns)
+    return node.columns[: len(passed)] == passed and not any(isinstance(value, Node) for value in others.values())
+
+
+def _keeps(node: Node, name: str) -> bool:
+    """Whether a node keeps all rows of an input in memory, however many they are."""
+    if isinstance(node, nodes.Sort):
+        return node.top is None
+    if isinstance(node, nodes.NestedLoop):
+        return name == "right" and not node.lateral
+    return isinstance(node, nodes.Materialize) or (isinstance(node, nodes.HashJoin) and name == "right")
+
+
+def _is_top(node: Node) -> bool:
+    """Whether a node gives only the first rows of a sort."""
+    sort = node.input if isinstance(node, nodes.Limit) else node
+    return type(sort) is nodes.Sort and sort.top is not None
+
+
+def covers(table: Table, attnums: Iterable[int]) -> bool:
+    """Whether a stored row has no value of variable length besides these columns, as far as its layout is new."""
+    wanted = {ROWID_COLUMN, *attnums}
+    return all(attnum in wanted or fixed(oid) is not None for attnum, oid in table.layouts[-1])
+
+
+class _Rewriter:
+    """Rewrites the nodes of one plan."""
+
+    def __init__(self) -> None:
+        self._ids = count(STORED_ROW - 1, -1)
+        """The ids of stored rows. The binder's are positive."""
+
+    def values(self, node: Node) -> Node:
+        """The node with its columns as values."""
+        found, fields = self.carrying(node, set(node.columns), kept=False)
+        return _decoded(found, fields, node.columns)
+
+    def carrying(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        """The node with the columns `needed` as values. `kept`: somebody above keeps all its rows in memory."""
+        if type(node) is nodes.TableScan:
+            return self._scan(node, needed, kept=kept)
+        if type(node) is nodes.Project:
+            return self._project(node, needed, kept=kept)
+        if _passes_on(node):
+            return self._top(node, needed, kept=kept) if _is_top(node) else self._passing(node, needed, kept=kept)
+        if isinstance(node, nodes.Modification | nodes.Merge):
+            return _Carrying(node, {})
+        return _Carrying(_changed(node, self._below(_others(node, ()))), {})
+
+    def _below(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """The fields of a node, with the plans among them rewritten."""
+        return {name: self._field(value) for name, value in fields.items()}
+
+    def _field(self, value: Any) -> Any:
+        if isinstance(value, Node):
+            return self.values(value)
+        if isinstance(value, nodes.CtePlan):
+            return value._replace(plan=self.values(value.plan), step=self._field(value.step))
+        if type(value) is tuple and value and isinstance(value[0], Node | nodes.CtePlan):
+            return tuple(map(self._field, value))
+        return value
+
+    def _scan(self, scan: nodes.TableScan, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        attnum_of = dict(zip(scan.columns, scan.attnums, strict=True))
+        late = [column for column in scan.columns if column not in needed]
+        if len(late) < CARRIED_MIN or min(scan.attnums) <= 0 or (kept and not covers(scan.table, scan.attnums)):
+            return _Carrying(scan, {})
+        fields = _others(scan, ())
+        looked_at = needed | walk.references(tuple(fields.values()))
+        early = [column for column in scan.columns if column in looked_at]
+        row = tree.ColumnRef(ColumnId(next(self._ids)), oids.BYTEA)
+        fields["attnums"] = (*[attnum_of[column] for column in early], STORED_ROW)
+        table = scan.table
+        codec = RowCodec(table.layouts, missing_values(table))
+        places = {attnum: (position, oid) for position, (attnum, oid) in enumerate(table.layouts[-1])}
+        return _Carrying(
+            CarryingScan(columns=(*early, row.column), order=scan.order, carried=scan.attnums, **fields),
+            {column: StoredField(row, codec, *places[attnum]) for column, attnum in attnum_of.items()},
+        )
+
+    def _project(self, node: nodes.Project, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        passed = [_passed(output) for output in node.outputs]
+        outputs = list(zip(node.columns, node.outputs, passed, strict=True))
+        looked_at = walk.references([value for column, value, source in outputs if source is None or column in needed])
+        below, found = self.carrying(node.input, looked_at, kept=kept)
+        if below is node.input:
+            return _Carrying(node, {})
+        fields = {column: found[source] for column, _, source in outputs if source is not None and source in found}
+        made = [(column, value) for column, value, _ in outputs if column in needed or column not in fields]
+        made += {field.row.column: field.row for column, field in fields.items() if column not in needed}.items()
+        columns = tuple(column for column, _ in made)
+        fields = {column: field for column, field in fields.items() if field.row.column in columns}
+        return _Carrying(replace(node, input=below, columns=columns, outputs=tuple(value for _, value in made)), fields)
+
+    def _top(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        """What is needed above a top-N sort is decoded only for the rows that it gives."""
+        found, fields = self._passing(node, set(), kept=kept)
+        missing = [column for column in node.columns if column in needed and column not in found.columns]
+        if not missing:
+            return _Carrying(found, fields)
+        if needed.issuperset(node.columns):
+            return _Carrying(_decoded(found, fields, node.columns), {})
+        return _Carrying(_decoded(found, fields, [*found.columns, *missing]), fields)
+
+    def _passing(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        names = _INPUTS[type(node)]
+        others = _others(node, names)
+        changes = self._below(others)
+        looked_at = needed | walk.references(tuple(others.values()))
+        if isinstance(node, nodes.IndexJoin):
+            looked_at |= walk.references(node.scan) - set(node.scan.columns)
+        elif isinstance(node, nodes.NestedLoop):
+            looked_at.update(node.lateral)
+        elif isinstance(node, nodes.Apply):
+            looked_at.update(node.outer)
+        passed = _passed_inputs(node)
+        fields: dict[ColumnId, StoredField] = {}
+        columns: list[ColumnId] = []
+        width = 0
+        for name in names:
+            below: Node = getattr(node, name)
+            if name not in passed:
+                changes[name] = self.values(below)
+                continue
+            changes[name], found = self.carrying(below, looked_at, kept=kept or _keeps(node, name))
+            fields.update(found)
+            columns += changes[name].columns
+            width += len(below.columns)
+        changes["columns"] = (*columns, *node.columns[width:])
+        return _Carrying(_changed(node, changes), fields)
+
+
+def _changed(node: Node, fields: dict[str, Any]) -> Node:
+    """The node with these fields; itself where they are what it has."""
+    changes = {name: value for name, value in fields.items() if not _is_same(value, getattr(node, name))}
+    return replace(node, **changes) if changes else node
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    if first is second:
+        return True
+    return isinstance(first, tuple) and len(first) == len(second) and all(map(_is_same, first, second))

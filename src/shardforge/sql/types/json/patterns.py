@@ -1,0 +1,62 @@
+"""The right operand of `@>`, prepared for a search in the stored texts of many documents. PURE."""
+
+from __future__ import annotations
+
+from itertools import islice
+from json.encoder import encode_basestring
+from typing import Final, NamedTuple
+
+from shardforge.sql.types.json.trees import JsonTree
+
+_PARTS_MAX: Final = 16
+"""No more keys and values of a pattern are looked at."""
+_TEXT_MAX: Final = 1000
+
+
+class Pattern(NamedTuple):
+    """The marks by which a text shows whether its document contains the pattern."""
+
+    needles: list[bytes]
+    """A document that contains the pattern has all of these in its text."""
+    members: list[tuple[str, bytes]] | None
+    """The keys and stored texts of a pattern that is a small object of scalars. A document with these contains it."""
+
+
+def pattern_of(tree: JsonTree) -> Pattern:
+    """The pattern of a tree."""
+    needles: list[bytes] = []
+    found: list[tuple[bytes, JsonTree]] = [(b"", tree)]
+    for before, value in found:
+        room = _PARTS_MAX - min(len(found), _PARTS_MAX)
+        if isinstance(value, dict):
+            found += [(_name(key), item) for key, item in islice(value.items(), room)]
+        elif isinstance(value, list):
+            found += [(b"", item) for item in islice(value, room)]
+        # Equal numbers may be written differently.
+        needle = before + (_text(value) or b"") if value is None or isinstance(value, str | bool) else before
+        if needle:
+            needles.append(needle)
+    return Pattern(needles, _members(tree))
+
+
+def _members(tree: JsonTree) -> list[tuple[str, bytes]] | None:
+    if not isinstance(tree, dict) or not 0 < len(tree) <= _PARTS_MAX:
+        return None
+    members = [(key, text) for key, item in tree.items() if (text := _text(item)) is not None]
+    return members if len(members) == len(tree) else None
+
+
+def _name(key: str) -> bytes:
+    text = _text(key)
+    return b"" if text is None else text + b":"
+
+
+def _text(value: JsonTree) -> bytes | None:
+    """The stored text of a scalar; None for a long string, an array or an object."""
+    if isinstance(value, str):
+        return encode_basestring(value).encode() if len(value) <= _TEXT_MAX else None
+    if value is None:
+        return b"null"
+    if isinstance(value, bool):
+        return b"true" if value else b"false"
+    return None if isinstance(value, dict | list) else str(value).encode()

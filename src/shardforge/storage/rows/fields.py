@@ -1,0 +1,284 @@
+"""Single columns of stored rows, read and compared where they lie. PURE.
+
+This module is written for mypyc, which makes a few machine instructions of each of librt's reads. Its twin in the plain
+build is the `struct` decoder of `rowcodec`, which also describes the format.
+
+Invariant: a field's value equals what that decoder gives.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Any, Final, final
+
+from librt.strings import read_f64_le, read_i16_le, read_i32_le, read_i64_le
+from mypy_extensions import i64
+
+from shardforge.errors import StorageError
+from shardforge.scheduler import sliced
+from shardforge.storage.rows.valuecodec import alone, fixed
+from shardforge.storedtypes import kind_of
+
+Columns = Sequence[tuple[int, int]]
+"""(column id, type oid) in attribute order."""
+Pairs = list[tuple[bytes, bytes]]
+"""(row key, stored row)."""
+
+KEY: Final = -1
+"""The column id that stands for the row's key."""
+ROW: Final = -2
+"""The column id that stands for the stored row itself."""
+
+_INT8: Final = 0
+_INT4: Final = 1
+_INT2: Final = 2
+_BOOL: Final = 3
+_TEXT: Final = 4
+_FLOAT8: Final = 5
+_BYTES: Final = 6
+_OTHER: Final = 7
+_ABSENT: Final = 8
+_KEY: Final = 9
+_ROW: Final = 10
+
+_KINDS: Final = {
+    "int8": _INT8,
+    "time": _INT8,
+    "timestamp": _INT8,
+    "int4": _INT4,
+    "date": _INT4,
+    "int2": _INT2,
+    "bool": _BOOL,
+    "text": _TEXT,
+    "bpchar": _TEXT,
+    "json": _TEXT,
+    "citext": _TEXT,
+    "float8": _FLOAT8,
+    "enum": _FLOAT8,
+    "uuid": _BYTES,
+    "bytea": _BYTES,
+}
+
+
+def is_integer(oid: int) -> bool:
+    """Whether values of the type are stored as signed integers, or as truth values."""
+    return _KINDS.get(kind_of(oid), _OTHER) <= _BOOL
+
+
+def is_text(oid: int) -> bool:
+    """Whether values of the type are stored as their UTF-8."""
+    return _KINDS.get(kind_of(oid), _OTHER) == _TEXT
+
+
+def unreadable(error: Exception) -> StorageError:
+    """XX001 for bytes that are no row."""
+    return StorageError(f"row cannot be read: {error}", "XX001")
+
+
+def unknown_layout(number: int) -> StorageError:
+    """XX001 for a row of a layout that its table never had."""
+    return StorageError(f"row has layout {number}, which the table does not have", "XX001")
+
+
+@final
+class Field:
+    """The place of one column in the rows of one layout."""
+
+    def __init__(self, kind: i64, oid: int = 0, constant: object = None) -> None:
+        self.kind: i64 = kind
+        self.oid: i64 = oid
+        """The column's type in this layout; 0 where the layout lacks the column."""
+        self.constant = constant
+        """The value of a column that the layout lacks."""
+        self.bit: i64 = 0
+        self.at: i64 = 0
+        """The offset of a fixed-width value, or else of the number that says where the value ends."""
+        self.size: i64 = 0
+        """The fixed width; 0 for a variable one."""
+        self.first: i64 = 0
+        """Where the value begins, if that is the same in all rows; else 0."""
+        self.decode: Callable[[bytes], Any] = alone(oid).decode if kind == _OTHER else bytes
+
+    def is_null(self, row: bytes) -> bool:
+        """Whether the null bitmap has the column."""
+        bits: i64 = row[2 + (self.bit >> 3)]
+        return bits >> (self.bit & 7) & 1 != 0
+
+    def start(self, row: bytes) -> i64:
+        """The offset of the value's first byte."""
+        return self.first or i64(read_i32_le(row, self.at - 4))
+
+    def end(self, row: bytes) -> i64:
+        """The offset behind the value's last byte."""
+        end = self.at + self.size if self.size else i64(read_i32_le(row, self.at))
+        if not 0 <= end <= len(row):
+            raise ValueError("a value ends outside its row")
+        return end
+
+    def integer(self, row: bytes) -> i64:
+        """The value of a column that `is_integer`, and is not NULL."""
+        kind = self.kind
+        if kind == _INT8:
+            return read_i64_le(row, self.at)
+        if kind == _INT4:
+            return i64(read_i32_le(row, self.at))
+        if kind == _INT2:
+            return i64(read_i16_le(row, self.at))
+        return 1 if row[self.at] else 0
+
+    def value(self, row: bytes) -> object:
+        """The column's value. Raises: ValueError and similar for a damaged row."""
+        kind = self.kind
+        if kind >= _ABSENT:
+            return row if kind == _ROW else self.constant
+        if self.is_null(row):
+            return None
+        if kind < _BOOL:
+            return self.integer(row)
+        if kind == _BOOL:
+            return row[self.at] != 0
+        if kind == _FLOAT8:
+            return read_f64_le(row, self.at)
+        data = row[self.start(row) : self.end(row)]
+        if kind == _TEXT:
+            return sliced.decoded(data)
+        return data if kind == _BYTES else self.decode(data)
+
+    def holds(self, row: bytes, text: bytes) -> bool:
+        """Whether a value that is not NULL consists of these bytes."""
+        start, end = self.start(row), self.end(row)
+        return end - start == len(text) and row[start:end] == text
+
+
+def _fields(columns: Columns, wanted: Sequence[int], constants: Sequence[Any]) -> list[Field]:
+    """The fields of the columns with the ids `wanted`, in one layout."""
+    places: dict[int, tuple[int, int, int]] = {}
+    at = 2 + (len(columns) + 7) // 8
+    variables: list[int] = []
+    for position, (column, oid) in enumerate(columns):
+        width = fixed(oid)
+        if width is None:
+            variables.append(position)
+        else:
+            size = struct.calcsize("<" + width.code)
+            places[column] = position, at, size
+            at += size
+    for number, position in enumerate(variables):
+        places[columns[position][0]] = position, at + 4 * number, 0
+    found: list[Field] = []
+    for column, constant in zip(wanted, constants, strict=True):
+        if column not in places:
+            found.append(Field(_KEY if column == KEY else _ROW if column == ROW else _ABSENT, 0, constant))
+            continue
+        position, offset, size = places[column]
+        oid = columns[position][1]
+        field = Field(_KINDS.get(kind_of(oid), _OTHER), oid)
+        field.bit, field.at, field.size = position, offset, size
+        field.first = offset if size else at + 4 * len(variables) if offset == at else 0
+        found.append(field)
+    return found
+
+
+@final
+class FieldReader:
+    """Reads some columns from rows of any layout of a table. All methods raise XX001 for bytes that are no such row."""
+
+    def __init__(self, layouts: Sequence[Columns], wanted: Sequence[int], constants: Sequence[Any]) -> None:
+        """`wanted` has column ids, and `constants` their values in the layouts that lack them."""
+        self._layouts = layouts
+        self._wanted = wanted
+        self._constants = constants
+        self._number: i64 = len(layouts) - 1
+        self.newest = _fields(layouts[-1], wanted, constants)
+        self._older: dict[int, list[Field]] = {}
+
+    def fields(self, row: bytes) -> list[Field]:
+        """The fields in the layout of this row."""
+        if len(row) < 2:
+            raise StorageError("row cannot be read: it names no layout", "XX001")
+        number = i64(read_i16_le(row, 0)) & 0xFFFF
+        if number == self._number:
+            return self.newest
+        found = self._older.get(number)
+        if found is None:
+            if number > self._number:
+                raise unknown_layout(number)
+            found = self._older[number] = _fields(self._layouts[number], self._wanted, self._constants)
+        return found
+
+    def decode(self, row: bytes) -> tuple[Any, ...]:
+        """The values of one row."""
+        return self.row(b"", row)
+
+    def row(self, key: bytes, row: bytes) -> tuple[Any, ...]:
+        """The values of one row, among which its key may be."""
+        fields = self.fields(row)
+        try:
+            return tuple(key if field.kind == _KEY else field.value(row) for field in fields)
+        except (struct.error, ValueError, IndexError, ArithmeticError) as error:
+            raise unreadable(error) from error
+
+    def rows(self, pairs: Pairs) -> list[tuple[Any, ...]]:
+        """The values of many rows."""
+        return [self.row(key, row) for key, row in pairs]
+
+    def value(self, row: bytes, place: i64) -> object:
+        """The value of one of the columns."""
+        try:
+            return self.fields(row)[place].value(row)
+        except (struct.error, ValueError, IndexError, ArithmeticError) as error:
+            raise unreadable(error) from error
+
+    def within(self, pairs: Pairs, place: i64, low: i64, high: i64, inside: bool) -> Pairs:
+        """The rows whose value in a column that `is_integer` lies between the bounds, or (not `inside`) outside."""
+        found: list[Any] = []
+        listed: list[Any] = pairs  # or mypyc would take each pair apart, and make it again
+        try:
+            for pair in listed:
+                row: bytes = pair[1]
+                field = self.fields(row)[place]
+                if field.kind <= _BOOL:
+                    if not field.is_null(row) and (low <= field.integer(row) <= high) == inside:
+                        found.append(pair)
+                else:
+                    value: Any = field.value(row)
+                    if value is not None and (low <= value <= high) == inside:
+                        found.append(pair)
+        except (ValueError, IndexError) as error:
+            raise unreadable(error) from error
+        return found
+
+    def equal(self, pairs: Pairs, place: i64, text: str, wanted: bool) -> Pairs:
+        """The rows whose value in a column that `is_text` is this text, or (not `wanted`) another one."""
+        found: list[Any] = []
+        listed: list[Any] = pairs
+        encoded = sliced.encoded(text)
+        try:
+            for pair in listed:
+                row: bytes = pair[1]
+                field = self.fields(row)[place]
+                if field.kind == _TEXT:
+                    if not field.is_null(row) and field.holds(row, encoded) == wanted:
+                        found.append(pair)
+                else:
+                    value = field.value(row)
+                    if value is not None and (value == text) == wanted:
+                        found.append(pair)
+        except (ValueError, IndexError) as error:
+            raise unreadable(error) from error
+        return found
+
+    def null(self, pairs: Pairs, place: i64, wanted: bool) -> Pairs:
+        """The rows that have NULL in a column, or (not `wanted`) a value."""
+        found: list[Any] = []
+        listed: list[Any] = pairs
+        try:
+            for pair in listed:
+                row: bytes = pair[1]
+                field = self.fields(row)[place]
+                if (field.constant is None if field.kind == _ABSENT else field.is_null(row)) == wanted:
+                    found.append(pair)
+        except IndexError as error:
+            raise unreadable(error) from error
+        return found

@@ -1,0 +1,109 @@
+"""Result rows that still hold stored rows, so that a server can send their columns without decoding them. PURE.
+
+A packed row is a tuple that begins with its `Packing`. Its other slots hold stored rows, or values that were computed.
+All rows of one batch are packed alike, or none is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Any, Final, final
+
+from shardforge.scheduler.yielding import parts
+from shardforge.storage.rows.fields import FieldReader
+from shardforge.storage.rows.rowcodec import Decoder, Row, RowCodec
+
+VALUE: Final = -1
+"""The position of a column whose slot holds the value itself."""
+
+
+@final
+class Packing:
+    """Says where the columns of a result are in its packed rows."""
+
+    def __init__(self, codecs: dict[int, RowCodec], columns: Sequence[tuple[int, int]]) -> None:
+        """`codecs` has the slots with stored rows. `columns`: (slot, position in the table's newest layout)."""
+        self._codecs = codecs
+        self._positions: dict[int, list[int]] = {slot: [] for slot in codecs}
+        self.columns: list[tuple[int, int]] = []
+        """For each column its slot, and its place among the fields of that slot's reader, or VALUE."""
+        for slot, position in columns:
+            if position == VALUE:
+                self.columns.append((slot, VALUE))
+            else:
+                self.columns.append((slot, len(self._positions[slot])))
+                self._positions[slot].append(position)
+        self._readers: dict[int, FieldReader] = {}
+        self._unpacker: _Unpacker | None = None
+
+    def reader(self, slot: int) -> FieldReader:
+        """The reader of the stored rows in a slot."""
+        if slot not in self._readers:
+            self._readers[slot] = self._codecs[slot].reader(self._positions[slot])
+        return self._readers[slot]
+
+    def values(self, rows: Sequence[Row]) -> list[Row]:
+        """The rows as values."""
+        unpacker = self._unpacker
+        if unpacker is None:
+            unpacker = self._unpacker = _Unpacker(self._codecs, self._positions, self.columns, len(rows[0]))
+        return [unpacker.values(row) for part in parts(rows) for row in part]
+
+
+@final
+class _Unpacker:
+    """Puts the values of each stored row behind the packed row, and picks the columns from there."""
+
+    def __init__(
+        self, codecs: dict[int, RowCodec], positions: dict[int, list[int]], columns: list[tuple[int, int]], width: int
+    ) -> None:
+        self._slots: list[tuple[int, Decoder, Row]] = []
+        starts: dict[int, int] = {}
+        for slot, wanted in positions.items():
+            self._slots.append((slot, codecs[slot].decoder(wanted), (None,) * len(wanted)))
+            starts[slot] = width
+            width += len(wanted)
+        assert len(columns) > 1, "a single column is not packed"
+        self._pick: Any = itemgetter(*[slot if place == VALUE else starts[slot] + place for slot, place in columns])
+
+    def values(self, row: Row) -> Row:
+        for slot, decode, nulls in self._slots:
+            stored = row[slot]
+            row += nulls if stored is None else decode(stored)
+        picked: Row = self._pick(row)
+        return picked
+
+
+@final
+class Trimmer:
+    """Makes a large stored row small, where only some of its columns will be read."""
+
+    def __init__(self, codec: RowCodec, positions: list[int]) -> None:
+        self._codec = codec
+        self._positions = positions
+        self._decode: Decoder | None = None
+
+    def trimmed(self, row: bytes) -> bytes:
+        """The row in the newest layout, with NULL in all other columns."""
+        if self._decode is None:
+            self._decode = self._codec.decoder(self._positions)
+        values: list[Any] = [None] * self._codec.width
+        for position, value in zip(self._positions, self._decode(row), strict=True):
+            values[position] = value
+        return self._codec.encode(values)
+
+
+def packing_of(rows: Sequence[Row]) -> Packing | None:
+    """The packing of a batch; None for rows of values."""
+    if rows and rows[0]:
+        first = rows[0][0]
+        if isinstance(first, Packing):
+            return first
+    return None
+
+
+def unpacked(rows: list[Row]) -> list[Row]:
+    """A batch as values, whether it is packed or not."""
+    packing = packing_of(rows)
+    return rows if packing is None else packing.values(rows)
