@@ -2,6 +2,7 @@
 
     lines     cuts what a client sends in a COPY into blocks
     texts     reads a block as columns, and refuses what PostgreSQL may read otherwise
+    tuples    does the same for the binary format, whose fields `framing` finds
     entries   makes the keys of many rows in an index
     runs      writes sorted files of versions; `seen` finds a unique key that is there twice
     jobs      loads rows, or copies stored rows into other indexes or another layout

@@ -8,6 +8,7 @@ from typing import Final
 from shardforge.sql.bulk.messages import Sent
 from shardforge.sql.bulk.numbers import NumberLine
 from shardforge.sql.bulk.texts import DoubtError, TextReader
+from shardforge.sql.bulk.tuples import TupleReader
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
@@ -28,7 +29,7 @@ class Lines:
         table = sent.table
         by_id = {column.id: column for column in table.columns}
         given = [by_id[column] for column in sent.columns]
-        self._reader = TextReader(sent.form, given, sent.settings, sent.enums)
+        self._reader = (TupleReader if sent.form.binary else TextReader)(sent.form, given, sent.settings, sent.enums)
         self._absent = [(column, oid) for column, oid in table.layouts[-1] if column not in sent.columns]
         self._constants = {
             column: input_function(by_id[column].type_oid, STORED_TEXT)(text) for column, text in sent.constants.items()
@@ -50,6 +51,10 @@ class Lines:
         for column, more in numbers.items():
             self._numbers.setdefault(column, NumberLine()).add(more)
         data, self._rest = b"" if self._ended else self._rest + data, b""
+        if isinstance(self._reader, TupleReader):  # the session cuts the stream, as it has to count the tuples
+            if not self._reader.is_whole(data):
+                raise self._refusal(data)
+            return data
         end = len(data) if final else _end_of_lines(data, self._quote)
         if not end and len(data) > LINE_BYTES_MAX:
             raise self._refusal(data)
@@ -72,7 +77,8 @@ class Lines:
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
         """All columns of the rows of whole lines, and how many rows there are. Raises: DoubtError."""
-        block, count = self._reader.read(data if data.endswith(b"\n") else data + self._line_end)
+        binary = isinstance(self._reader, TupleReader)
+        block, count = self._reader.read(data if binary or data.endswith(b"\n") else data + self._line_end)
         for column, oid in self._absent:
             if column in self._numbers:
                 block[column] = self._numbers[column].take(count, oid)
@@ -83,7 +89,7 @@ class Lines:
         if any(block[column].nulls is not None for column in self._not_null):
             raise DoubtError
         self.rows += count
-        self.lines += data.count(b"\n") + (not data.endswith(b"\n"))
+        self.lines += count if binary else data.count(b"\n") + (not data.endswith(b"\n"))
         return block, count
 
     def forget_numbers(self) -> None:

@@ -31,6 +31,8 @@ class TextFormat(msgspec.Struct, frozen=True):
     quote: str
     line_end: str
     """How the first line ends, and so every line: a newline, with or without a carriage return before it."""
+    binary: bool = False
+    """Whether tuples of the binary format stand for the lines; then nothing above counts."""
 
 
 class MadeFile(NamedTuple):

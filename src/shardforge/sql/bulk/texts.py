@@ -190,21 +190,27 @@ class TextReader:
     def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
         """Each value by the type's input function, as an assignment takes it. Raises: DoubtError."""
         oid = column.type_oid
+        read: Callable[[str], Any]
+        if oid in self._enums:
+            read = self._enums[oid].__getitem__
+        else:
+            read = input_function(oid, self._settings, column.typmod)
+        return self._stored(column, text.to_pylist(), read)
+
+    @staticmethod
+    def _stored(column: TableColumn, fields: list[Any], read: Callable[[Any], Any]) -> Any:
+        """The stored form of the values that `read` makes of fields. Raises: DoubtError."""
+        oid = column.type_oid
         width = fixed(oid)
         encode: Callable[[Any], Any] | None
         if width is None:
             null, encode = b"", variable(oid).encode
         else:
             null, encode = filler(width), width.to_packed
-        read: Callable[[str], Any]
-        if oid in self._enums:
-            read = self._enums[oid].__getitem__
-        else:
-            read = input_function(oid, self._settings, column.typmod)
         fit = coercion(oid, column.typmod, explicit=False)
         found: list[Any] = []
         try:
-            for value in text.to_pylist():
+            for value in fields:
                 if value is None:
                     found.append(null)
                     continue

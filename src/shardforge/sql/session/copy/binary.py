@@ -37,14 +37,14 @@ class BinaryReader:
     What is wrong with the record after those is kept as `failure`: it counts once they are taken.
     """
 
-    def __init__(self, width: int) -> None:
+    def __init__(self, width: int, *, started: bool = False) -> None:
         self._width = width
         self._rest = b""
         self._pieces: list[bytes] = []
         self._size = 0
         self._due = 0
         """Look for records once so much has come: a large one is not read again at every piece."""
-        self.started = False
+        self.started = started
         """The header has been read."""
         self._ended = False
         self.failure: QueryError | None = None
@@ -53,11 +53,11 @@ class BinaryReader:
         """The records that `data` completes."""
         self._pieces.append(data)
         self._size += len(data)
-        return [] if self._size < self._due else self._read()
+        return [] if self._size < self._due else self.read()
 
     def finish(self) -> list[list[BinaryField]]:
         """Nothing more comes: a stream that stops at a record's boundary needs no trailer."""
-        records = self._read()
+        records = self.read()
         if self.failure is None:
             if not self.started:
                 self.failure = self._cut_header()
@@ -65,7 +65,8 @@ class BinaryReader:
                 self.failure = _bad("unexpected EOF in COPY data")
         return records
 
-    def _read(self) -> list[list[BinaryField]]:
+    def read(self) -> list[list[BinaryField]]:
+        """All records that are complete."""
         self._rest = sliced.joined(self._pieces)
         records: list[list[BinaryField]] = []
         try:

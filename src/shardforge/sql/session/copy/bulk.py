@@ -20,7 +20,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import TransactionError, serialization_failure
+from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.bulk.framing import frames, tuple_at
 from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
@@ -30,6 +32,7 @@ from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.copy.binary import HEADER, TRAILER
 from shardforge.sql.session.copy.defaults import Defaults, Numbers, defaults_of
 from shardforge.sql.session.copy.encoded import EncodedRows
 from shardforge.sql.session.copy.format import CopyFormat
@@ -44,6 +47,8 @@ HELD_BYTES: Final = 1 << 20
 """A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
 BLOCK_BYTES: Final = 4 << 20
 """The size of the blocks that go to the worker."""
+TUPLE_BYTES_MAX: Final = 16 << 20
+"""From a larger tuple on, a binary COPY goes row by row."""
 
 LOCK_MS: Final = 1000
 """How long others may keep the table before the rows go in beside them."""
@@ -53,7 +58,7 @@ def fits(into: Insertion) -> bool:
     """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
     table, form = into.table, into.form
     return not (
-        form.binary
+        (form.binary and (not into.columns or into.context.eval.settings.client_encoding != UTF8))
         or form.header_match
         or form.encoding != UTF8
         or form.force_null
@@ -93,11 +98,10 @@ def _is_free(table: Table) -> bool:
 class BulkCopyIn:
     """One COPY FROM STDIN."""
 
-    binary = False
-
     def __init__(self, session: SessionState, into: Insertion, again: Callable[[], Awaitable[Insertion]]) -> None:
         """`again` makes another INSERT, once the table has changed."""
         self.columns = len(into.columns)
+        self.binary = into.form.binary
         self._session = session
         self._into = into
         self._rows: CopyIn | None = None
@@ -156,21 +160,41 @@ class BulkCopyIn:
         """Give what is held to the worker, which works on it while more comes."""
         await self._settled()
         if self._rows is None and self._load is None:
-            line_end = _line_end(self._into.form, self._held)
-            if line_end.endswith("\n"):
-                self._use(self._into, line_end)
+            form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
+            if form is not None:
+                self._use(self._into._replace(form=form))
                 self._load = await _begun(self._session, self._into, self._by_rows)
             self._limit = BLOCK_BYTES
         if self._load is None or self._rows is not None:
             await self._row_by_row()
             return
         data, self._held, self._size = b"".join(self._held), [], 0
+        if self.binary:
+            data = self._whole_tuples(data, final=final)
         self._step = asyncio.create_task(preemptible(self._take(self._load, data, final=final)), name="COPY")
 
-    def _use(self, into: Insertion, line_end: str) -> None:
-        """Insert with this statement from now on. Whoever reads a later line has to know how the first one ended."""
-        self._into = into._replace(form=dataclasses.replace(into.form, line_end=line_end))
-        self._by_rows = CopyIn(self._into)
+    def _without_header(self) -> CopyFormat | None:
+        """Take the usual header from what is held, and return the format of the rest. None: it has another one."""
+        data = sliced.joined(self._held)
+        if not data.startswith(HEADER):
+            return None
+        self._held = [data[len(HEADER) :]]
+        return dataclasses.replace(self._into.form, tuples_only=True)
+
+    def _whole_tuples(self, data: bytes, *, final: bool) -> bytes:
+        """The whole tuples; the rest is held. A wrong or large rest stays with them, for the worker to refuse."""
+        end = frames(data, self.columns).end
+        rest = data[end:]
+        if len(rest) > TUPLE_BYTES_MAX or (final and rest not in (b"", TRAILER)):
+            return data
+        if not final:
+            self._held.append(rest)
+        return data[:end]
+
+    def _use(self, into: Insertion) -> None:
+        """Insert with this statement from now on. Its format tells the readers of later rows how the stream began."""
+        self._into = into
+        self._by_rows = CopyIn(into)
 
     async def _settled(self) -> None:
         """Return when the worker has done what it was given. Raises what is wrong with that."""
@@ -187,7 +211,8 @@ class BulkCopyIn:
         return rows
 
     async def _take(self, load: _Load | EncodedRows, data: bytes, *, final: bool) -> None:
-        left = await load.take(data, final=final)
+        most = frames(data, self.columns).tuples if self.binary else data.count(b"\n") + final
+        left = await load.take(data, most, final=final)
         if isinstance(load, EncodedRows):
             if left is not None:
                 self._held.insert(0, left)
@@ -202,7 +227,7 @@ class BulkCopyIn:
             await self._begin_again(load)
             return
         if load.rows:  # the others go in beside them
-            self._use(await self._again(), self._into.form.line_end)
+            self._use((await self._again())._replace(form=self._into.form))
         self._by_rows.go_on(load.lines, load.rows)
         await load.close()
         self._load = encoded = await _encoded(self._session, self._into, self._by_rows, lines=load.lines)
@@ -224,9 +249,9 @@ class BulkCopyIn:
     async def _blame(self, load: _Load, twice: Twice) -> None:
         """Insert two rows with one key: the second one is the error."""
         for row in twice:
-            line, number = await load.line_of(row, self._into.form)
+            line, number = await load.line_of(row, self._into)
             self._by_rows.go_on(number, row)
-            await self._by_rows.feed((line + self._into.form.line_end).encode())
+            await self._by_rows.feed(line)
             await self._by_rows.finish()
         raise serialization_failure()  # two keys with one hash, which is not to be expected in a lifetime
 
@@ -245,9 +270,9 @@ class _Load:
         """Lines of the stream before those that are left."""
         self.twice: Twice | None = None
 
-    async def take(self, data: bytes, *, final: bool) -> bytes | None:
-        """Store rows. What is returned is left for somebody else, with all that follows."""
-        numbers = await self._numbers.draw(data.count(b"\n") + final)
+    async def take(self, data: bytes, most: int, *, final: bool) -> bytes | None:
+        """Store rows, `most` at most. What is returned is left for somebody else, with all that follows."""
+        numbers = await self._numbers.draw(most)
         found: Progress = await self._work.call("feed", data, final, numbers, kind=Progress)
         left = found.left or None
         if found.full or ((found.done or left) and found.rows):
@@ -261,12 +286,16 @@ class _Load:
         found: Twice | None = await self._work.call("twice", kind=Twice | None)
         return found
 
-    async def line_of(self, row: int, form: CopyFormat) -> tuple[str, int]:
-        """The line of a row, and how many are before it."""
+    async def line_of(self, row: int, into: Insertion) -> tuple[bytes, int]:
+        """The line or tuple of a row, and how many are before it."""
         before, data, place = await self._work.call("line_of", row, kind=tuple[int, bytes, int])
-        reader = LineReader(form)
+        if into.form.binary:
+            return tuple_at(data, len(into.columns), place), before + place
+        reader = LineReader(into.form)
         lines = [*reader.feed(data), *reader.finish()]
-        return lines[place], before + place + sum(line.count("\n") for line in lines[:place])
+        return (lines[place] + into.form.line_end).encode(), before + place + sum(
+            line.count("\n") for line in lines[:place]
+        )
 
     async def all_lines(self) -> AsyncIterator[bytes]:
         """All that was loaded, as it came."""
@@ -309,15 +338,15 @@ class _Load:
         await self._work.close()
 
 
-def _line_end(form: CopyFormat, pieces: list[bytes]) -> str:
-    """How the first line ends; empty where the pieces do not tell."""
+def _with_line_end(form: CopyFormat, pieces: list[bytes]) -> CopyFormat | None:
+    """The format with the end of the first line; None where the pieces do not tell it, or it has no newline."""
     reader = LineReader(form)
     for piece in pieces:
         for start in range(0, len(piece), PIECE_BYTES):
             reader.feed(piece[start : start + PIECE_BYTES])
             if reader.eol:
-                return reader.eol
-    return ""
+                return dataclasses.replace(form, line_end=reader.eol) if reader.eol.endswith("\n") else None
+    return None
 
 
 def _is_private(ddl: Ddl, table: Table) -> bool:
@@ -399,7 +428,7 @@ def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, 
         into.table,
         tuple(column.id for column in into.columns),
         constants,
-        TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end),
+        TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end, form.binary),
         header,
         Settings(
             settings.timezone,

@@ -83,11 +83,13 @@ class EncodedRows:
         """How many are stored."""
         return self._into.rows
 
-    async def take(self, data: bytes, *, final: bool) -> bytes | None:
-        """Read the next bytes, and begin to store them. What is returned is for `rows`, with all that follows."""
+    async def take(self, data: bytes, wanted: int, *, final: bool) -> bytes | None:
+        """Read the next bytes, which complete `wanted` rows at most, and begin to store them.
+
+        What is returned is for `rows`, with all that follows.
+        """
         if self._ended:
             return None
-        wanted = data.count(b"\n") + final
         numbers = await self._numbers.draw(wanted)
         if self._numbered and wanted:
             numbers[ROWID_COLUMN] = [(await self._sequences.rowid_block(self._storage, wanted), 1, wanted)]

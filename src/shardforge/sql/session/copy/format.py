@@ -40,6 +40,8 @@ class CopyFormat:
     encoding: str = UTF8
     line_end: str = ""
     """How the lines of a COPY FROM end, where that is known before they are read."""
+    tuples_only: bool = False
+    """Whether the header of a binary COPY FROM has been read already."""
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")

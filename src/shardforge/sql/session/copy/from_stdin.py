@@ -57,7 +57,7 @@ class CopyIn:
         self._names = [column.name for column in columns]
         self._readers = [_reader(column, form, context.eval.settings) for column in columns]
         self._form = form
-        self._stream: LineReader | BinaryReader = BinaryReader(len(columns)) if form.binary else LineReader(form)
+        self._stream = _stream_reader(form, len(columns))
         self._fields: Callable[[Item], Sequence[Any]] = _itself if form.binary else field_reader(form)
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
@@ -107,12 +107,14 @@ class CopyIn:
         )
 
     def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
-        reader = LineReader(self._form)
+        reader = _stream_reader(self._form, self.columns)
         self._held, self._stream = [*reader.feed(data), *reader.finish()], reader
         self._blame(offset, error)
 
     async def flush(self) -> bool:
         """Insert what is held. False: the stream has ended, whatever still comes."""
+        if isinstance(self._stream, BinaryReader):
+            await self._take(self._stream.read())
         await self._flush()
         return not (isinstance(self._stream, LineReader) and self._stream.ended)
 
@@ -263,6 +265,11 @@ class CopyIn:
         if column:
             place += f", column {column}"
         return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
+
+
+def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:
+    """The reader that cuts a stream into lines, or into records of so many fields."""
+    return BinaryReader(width, started=form.tuples_only) if form.binary else LineReader(form)
 
 
 def _itself(item: Item) -> Sequence[Any]:

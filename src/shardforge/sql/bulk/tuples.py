@@ -1,0 +1,128 @@
+"""The tuples of a binary COPY FROM as whole columns in stored form. PURE.
+
+Numbers, times and uuids are taken a column at a time. Texts and numerics go on as those of a COPY in text do, and each
+value of another type goes through its receive function. Whatever is wrong is left to the reader of single rows, which
+finds the error.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shardforge.sql.bulk.framing import Frames, frames, numeric_text
+from shardforge.sql.bulk.texts import DoubtError, TextReader
+from shardforge.sql.catalog.descriptors import Column as TableColumn
+from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.calendar import END_DATE, END_TIMESTAMP, MIN_DATE, MIN_TIMESTAMP, USECS_PER_DAY
+from shardforge.sql.types.registry import receive_function
+from shardforge.storage.rows.rowblocks import MARGIN, Column, Mask, bytes_at, width_of
+
+_FIXED: Final = {
+    oids.BOOL: "u1",
+    oids.INT2: ">i2",
+    oids.INT4: ">i4",
+    oids.INT8: ">i8",
+    oids.FLOAT4: ">f4",
+    oids.FLOAT8: ">f8",
+    oids.DATE: ">i4",
+    oids.TIME: ">i8",
+    oids.TIMESTAMP: ">i8",
+    oids.TIMESTAMPTZ: ">i8",
+    oids.UUID: "V16",
+}
+"""The types whose binary form is the stored one, but for the order of its bytes."""
+_RANGES: Final = {
+    oids.DATE: (MIN_DATE, END_DATE),
+    oids.TIME: (0, USECS_PER_DAY + 1),
+    oids.TIMESTAMP: (MIN_TIMESTAMP, END_TIMESTAMP),
+    oids.TIMESTAMPTZ: (MIN_TIMESTAMP, END_TIMESTAMP),
+}
+"""The finite values, from the first to behind the last."""
+_TEXTS: Final = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
+
+_Bytes = npt.NDArray[np.uint8]
+_Numbers = npt.NDArray[np.int64]
+
+
+class TupleReader(TextReader):
+    """Reads blocks of whole tuples, without the stream's header and trailer."""
+
+    _framed: tuple[bytes, Frames] | None = None
+
+    def _frames(self, data: bytes) -> Frames:
+        if self._framed is None or self._framed[0] is not data:
+            self._framed = data, frames(data, len(self._columns))
+        return self._framed[1]
+
+    def is_whole(self, data: bytes) -> bool:
+        """Whether the bytes are whole tuples, and nothing else."""
+        return self._frames(data).end == len(data)
+
+    def read(self, data: bytes) -> tuple[dict[int, Column], int]:
+        """By column id the values of each row, and how many rows there are. Raises: DoubtError."""
+        count, _, offsets = self._frames(data)
+        whole = np.frombuffer(data + bytes(MARGIN), np.uint8)
+        places = np.frombuffer(offsets, "<i4").reshape(count, len(self._columns))
+        found = {}
+        for number, column in enumerate(self._columns):
+            at = places[:, number].astype(np.int64)
+            lengths = _values_at(whole, at, ">i4").astype(np.int64)
+            nulls = lengths < 0
+            values = self._fixed(column, whole, at + 4, lengths, nulls)
+            if values is None:
+                values = self._variable(column, bytes_at(whole, at + 4, np.maximum(lengths, 0)), nulls)
+            found[column.id] = Column(values, nulls if nulls.any() else None)
+        return found, count
+
+    @staticmethod
+    def _fixed(column: TableColumn, whole: _Bytes, starts: _Numbers, lengths: _Numbers, nulls: Mask) -> Any:
+        """The values of a type of fixed width; None where they need a closer look."""
+        oid = column.type_oid
+        kind = _FIXED.get(oid)
+        if kind is None or 0 <= column.typmod < 6 or ((lengths != np.dtype(kind).itemsize) & ~nulls).any():
+            return None
+        values = _values_at(whole, starts, kind)
+        values[nulls] = np.zeros((), kind)
+        if values.dtype.kind == "f":
+            values[np.isnan(values)] = np.nan  # keys are made of the bits, and all NaNs are equal
+        if oid in _RANGES and not _RANGES[oid][0] <= int(values.min()) <= int(values.max()) < _RANGES[oid][1]:
+            return None
+        return values.astype(width_of(oid))
+
+    def _variable(self, column: TableColumn, values: pa.Array, nulls: Mask) -> Any:
+        """The stored values of binary ones. Raises: DoubtError."""
+        oid = column.type_oid
+        if oid == oids.BYTEA:
+            return values
+        given = pc.if_else(pa.array(nulls), None, values) if nulls.any() else values
+        if oid in _TEXTS or oid in self._enums:
+            return self._column(column, _texts(given)).values
+        fields = given.to_pylist()
+        if oid == oids.NUMERIC:
+            texts = pa.array([None if field is None else numeric_text(field) for field in fields], pa.string())
+            if texts.null_count == given.null_count:
+                return self._column(column, texts).values
+        try:
+            return self._stored(column, fields, receive_function(oid, self._settings))
+        except (ValueError, IndexError, ArithmeticError, struct.error) as error:
+            raise DoubtError from error
+
+
+def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
+    return np.ndarray((len(whole) - np.dtype(kind).itemsize + 1,), kind, whole, strides=(1,))[starts]
+
+
+def _texts(values: pa.Array) -> pa.Array:
+    """Bytes as texts. Raises: DoubtError unless they are UTF-8 without a null character."""
+    if pc.any(pc.match_substring(values, b"\0")).as_py():
+        raise DoubtError
+    try:
+        return values.cast(pa.string())
+    except pa.ArrowInvalid as error:
+        raise DoubtError from error
