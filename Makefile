@@ -21,7 +21,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
 	$(RUNS)/bin/shardforge start
@@ -106,6 +106,10 @@ bench-size: $(READY) $(RUNS)/.ready  ## large loads beside a writer, a thousand 
 
 bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
 	$(RUNS)/bin/python -m bench.tpcc
+
+bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queues, beside PostgreSQL; about 3 minutes
+	$(RUNS)/bin/python -m bench.application
+	$(RUNS)/bin/python -m bench.queues
 
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200

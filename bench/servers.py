@@ -71,8 +71,7 @@ class Running:
 
     def _told(self, name: str) -> Iterator[str]:
         """What the kernel tells of the server and of those children that live."""
-        children = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True, check=False)
-        for pid in (*children.stdout.split(), self.process.pid):
+        for pid in (*children_of(self.process.pid), self.process.pid):
             try:
                 yield Path(f"/proc/{pid}/{name}").read_text(encoding="ascii")
             except (FileNotFoundError, ProcessLookupError):
@@ -87,6 +86,12 @@ class Running:
             self.process.kill()
             self.process.wait()
         shutil.rmtree(self.folder, ignore_errors=True)
+
+
+def children_of(pid: int) -> list[int]:
+    """The living processes that a process has started."""
+    found = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
+    return [int(child) for child in found.stdout.split()]
 
 
 def cpu_ticks(stat: str) -> int:
