@@ -139,7 +139,11 @@ def _passes_on(node: Node) -> bool:
         return False
     others = _others(node, (*_INPUTS[type(node)], "plan"))
     passed = tuple(column for name in _passed_inputs(node) for column in getattr(node, name).columns)
-    return node.columns[: len(passed)] == passed and not any(isinstance(value, Node) for value in others.values())
+    return node.columns[: len(passed)] == passed and not any(map(_holds_plan, others.values()))
+
+
+def _holds_plan(value: Any) -> bool:
+    return isinstance(value, Node) or (isinstance(value, tuple) and any(isinstance(item, Node) for item in value))
 
 
 def _keeps(node: Node, name: str) -> bool:
@@ -201,6 +205,8 @@ class _Rewriter:
         return value
 
     def _scan(self, scan: nodes.TableScan, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+        if getattr(scan, "index_only", False):
+            return _Carrying(scan, {})
         attnum_of = dict(zip(scan.columns, scan.attnums, strict=True))
         late = [column for column in scan.columns if column not in needed]
         if len(late) < CARRIED_MIN or min(scan.attnums) <= 0 or (kept and not covers(scan.table, scan.attnums)):
