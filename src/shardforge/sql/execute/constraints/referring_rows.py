@@ -7,17 +7,17 @@ failure.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from contextlib import aclosing
+from collections.abc import Container, Iterator, Sequence
+from contextlib import closing
 from typing import Any
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct, key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker, with_text_keys
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
@@ -74,26 +74,29 @@ class ReferringRows:
 
     async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
         """The row keys of the rows that refer to one of the keys."""
-        if self._index is not None:
-            return await self._by_index(self._index, keys, run)
-        writer = self._writer
         found: list[bytes] = Pile()
-        owns = writer.primary.owner()
-        async with aclosing(run.transaction.scan_spans(writer.primary.whole())) as chunks:
-            async for chunk in chunks:
-                for key, value in each(chunk):
-                    if (owns is None or owns(key)) and self._referred(writer.decode(value)) in wanted:
-                        found.append(key)
+        index, writer = self._index, self._writer
+        owns = writer.primary.owner() if index is None else None
+        for spans in [writer.primary.whole()] if index is None else self._spans(index, keys):
+            with closing(run.transaction.open_scan(spans, reverse=False)) as scan:
+                while (chunk := await scan.next(BATCH_ROWS)) is not None:
+                    if index is not None:
+                        found += [key if index.primary else value for key, value in chunk]
+                        continue
+                    for key, value in each(chunk):
+                        if (owns is None or owns(key)) and self._referred(writer.decode(value)) in wanted:
+                            found.append(key)
         return found
 
-    async def _by_index(self, index: Index, keys: Sequence[Values], run: Run) -> list[bytes]:
+    def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Span]]:
+        """The spans of the index that have the entries for the keys, so many at a time as one scan takes."""
         space = IndexSpace(self._writer.table, index)
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]
         kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
         is_nondeterministic = any(kept)
-        found: list[bytes] = Pile()
+        spans: list[Span] = []
         for item in each(keys):
             sought = self._types.sought(item)
             if sought is None:
@@ -101,12 +104,12 @@ class ReferringRows:
             values = [sought[place] for place in leading]
             if is_nondeterministic:
                 values = with_text_keys(values, kept, types)
-            shard = [sought[order[attnum]] for attnum in space.shard_key] or None
-            spans = space.spans(values, shard=shard)
-            async with aclosing(run.transaction.scan_spans(spans)) as chunks:
-                async for chunk in chunks:
-                    found += [key if index.primary else value for key, value in chunk]
-        return found
+            spans += space.spans(values, shard=[sought[order[attnum]] for attnum in space.shard_key] or None)
+            if len(spans) >= BATCH_ROWS:
+                yield spans
+                spans = []
+        if spans:
+            yield spans
 
 
 def _index_on(source: Table, key: ForeignKey) -> Index | None:
