@@ -61,6 +61,9 @@ class FunctionScan(Operator):
         self._widths = widths
         self.selective = True
         self._ordinality = ordinality
+        narrow = len(widths) <= WIDE_ROW and max(widths, default=0) == min(widths, default=0) == 1
+        self._are_rows = not ordinality and (narrow or any(isinstance(f, tree.ListedRows) for f in functions))
+        """Whether the functions' values side by side are the rows, with nothing to spread out or to number."""
 
     def open(self, run: Run) -> Cursor:
         return _FunctionRows(self, run)
@@ -68,10 +71,15 @@ class FunctionScan(Operator):
     def computed(self, run: Run, goal: int) -> Iterator[list[Row]]:
         """The batches of one execution, the first of which is as small as the goal."""
         sources = [iter(function((), run)) for function in self._functions]
+        pace = Pace()
+        if self._are_rows:
+            whole = zip_longest(*sources) if max(self._widths) == 1 else sources[0]
+            while batch := list(islice(whole, pace.size(goal))):
+                yield batch
+            return
         missing = object()
         joined = zip_longest(*sources, fillvalue=missing)
         number = 0
-        pace = Pace()
         while items := list(islice(joined, pace.size(goal))):
             rows: list[Row] = []
             for item in items:
