@@ -50,6 +50,7 @@ COMPILED: Final = {
     "sql.execute.fastpath": "fewrows onerow point",
     "sql.functions": "context draws",
     "sql.remote": "catalog numbers scope service session transaction",
+    "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance names outcome process session state",
     "sql.session.commands": "dispatch",
     "sql.session.plan_cache": "prepared",
@@ -62,8 +63,8 @@ COMPILED: Final = {
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "txn": (
-        "commit commit_part coordinator deadlock followed following lease locks oracle participant "
-        "replica_store snapshots standby timestamps transaction waits writes"
+        "commit commit_part conditional_locks coordinator deadlock followed following lease locks oracle participant "
+        "replica_store rows snapshots standby timestamps transaction waits writes"
     ),
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.scope import Scope, Shared
@@ -203,21 +204,25 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
         outcome = await run_undescribed(partial(frame.host.run, wanted=most, declined=True), prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
-    if outcome.batches is None:
+    batches = outcome.batches
+    if batches is None:
         rows = outcome.rows or [] if shown else []
         last = outcome.tag.rsplit(" ", 1)[-1]
         return Rows(columns, rows, int(last) if last.isdigit() else len(rows))
     if most == AS_FETCHED:
-        return Rows(columns, [], 0, outcome.batches)
-    found: list[Any] = []
-    try:
-        async for batch in outcome.batches:
-            found += batch
-            if most and len(found) >= most:
-                break
-    finally:
-        await outcome.batches.aclose()
+        return Rows(columns, [], 0, batches)
+    found = await followed_by(_first_rows(batches, most), batches.aclose)
     return Rows(columns, found[:most] if most else found, len(found))
+
+
+async def _first_rows(batches: AsyncIterator[list[Any]], most: int) -> list[Any]:
+    """At least `most` rows, where there are so many; all for 0."""
+    found: list[Any] = []
+    async for batch in batches:
+        found += batch
+        if most and len(found) >= most:
+            break
+    return found
 
 
 async def text_of(frame: Frame, dynamic: Dynamic) -> tuple[str, list[Any], list[int]]:

@@ -54,7 +54,7 @@ class Compiled:
     """The variables that are declared with a name that is in use around them."""
     expression: Value | None = None
     """The body of a function in SQL, if that is one expression."""
-    fitting: object = None
+    fitting: Any = None
     """The columns of the last statement, once they have been found to make the result."""
 
 

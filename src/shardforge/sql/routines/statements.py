@@ -6,10 +6,13 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
@@ -95,22 +98,23 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
     host.savepoints.begin(PART)
     frame.parts += 1
     try:
-        signal = await run_body(frame, statement.body)
-    except (DatabaseError, RecursionError) as failure:
-        error = too_deep() if isinstance(failure, RecursionError) else failure
-        status = host.status
-        await host.savepoints.rollback_to(PART)
-        host.status = status
+        signal, error = await _attempt(frame, statement.body)
+        if error is not None:
+            status = host.status
+            await host.savepoints.rollback_to(PART)
+            host.status = status
         host.savepoints.release(PART)
-        handler = _handler(statement, error.sqlstate)
-        if handler is None:
-            raise
-    else:
-        host.savepoints.release(PART)
-        return signal
     finally:
         frame.parts -= 1
-    error.__traceback__ = None  # it holds this call, which holds the error: a cycle with all that the block used
+    if error is None:
+        return signal
+    handler = _handler(statement, error.sqlstate)
+    if handler is None:
+        try:
+            raise error
+        finally:
+            error = None  # its traceback holds this call
+    error.__traceback__ = None  # it holds all that the block used
     frame.values[statement.state_slot] = error.sqlstate
     frame.values[statement.state_slot + 1] = error.message
     frame.errors.append((error, f"{error.context}\n{host.routines.call_stack()}".strip()))
@@ -118,6 +122,16 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
         return await run_body(frame, handler.body)
     finally:
         frame.errors.pop()
+
+
+async def _attempt(frame: Frame, body: syntax.Body) -> tuple[Signal, DatabaseError | None]:
+    """How the statements have ended: by a signal, or by an error that a handler may take."""
+    try:
+        return await run_body(frame, body), None
+    except DatabaseError as error:
+        return None, error
+    except RecursionError:
+        return None, too_deep()
 
 
 def _handler(statement: syntax.Block, state: str) -> syntax.Handler | None:
@@ -219,13 +233,15 @@ async def _for_rows(frame: Frame, statement: syntax.ForRows) -> Signal:
     host.routines.loops.append(cursor)
     if name:
         host.cursors[name] = cursor
-    try:
-        return await _each_fetched(frame, statement, cursor)
-    finally:
-        host.routines.loops.pop()
-        if name:
-            host.cursors.pop(name, None)
-        await cursor.close()
+    signal: Signal = await followed_by(_each_fetched(frame, statement, cursor), partial(_end_loop, frame, name, cursor))
+    return signal
+
+
+async def _end_loop(frame: Frame, name: str, cursor: Any) -> None:
+    frame.host.routines.loops.pop()
+    if name:
+        frame.host.cursors.pop(name, None)
+    await cursor.close()
 
 
 async def _each_fetched(frame: Frame, statement: syntax.ForRows, cursor: Any) -> Signal:
@@ -273,7 +289,7 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
         wanted = "... SLICE loop variable must" if depth else "loop variable must not"
         raise QueryError(f"FOREACH {wanted} be of an array type", "42804")
     if depth == 0:
-        row = next((item for item in array.elements if isinstance(item, Record)), None)
+        row = next(filter(lambda item: isinstance(item, Record), array.elements), None)
         if row is not None:
             fields = enumerate(zip(row.names, row.types, strict=True))
             columns = tuple(OutputColumn(ColumnId(place), name, type_oid) for place, (name, type_oid) in fields)
@@ -284,8 +300,12 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
     for length in inner:
         size *= length
     starts = each(range(0, len(array.elements), size))
-    slices = frozen((Array(array.elements[at : at + size], inner),) for at in starts)
+    slices = frozen(map(partial(_slice, array, inner, size), starts))
     return await _each(frame, statement, _one_column(array_type), slices)
+
+
+def _slice(array: Array, dims: Sequence[int], size: int, start: int) -> tuple[Array]:
+    return (Array(array.elements[start : start + size], tuple(dims)),)
 
 
 def _one_column(type_oid: int) -> tuple[OutputColumn, ...]:
@@ -350,7 +370,7 @@ def result_rows(frame: Frame, found: Rows) -> list[Any]:
     """The rows of a query as results of the function. Raises: 42804 when they have other columns."""
     body = frame.body
     if not body.fields and body.result == oids.RECORD:
-        return [record_of(found.columns, row) for row in found.rows]
+        return Pile(map(partial(record_of, found.columns), each(found.rows)))
     wanted = body.fields or (("", body.result, -1),)
     problem = ""
     if len(found.columns) != len(wanted):
@@ -366,8 +386,8 @@ def result_rows(frame: Frame, found: Rows) -> list[Any]:
     if problem:
         raise QueryError("structure of query does not match function result type", "42804", detail=problem)
     if not body.fields:
-        return Pile(row[0] for row in each(found.rows))
-    return Pile(_typed(frame, row) for row in each(found.rows))
+        return Pile(map(itemgetter(0), each(found.rows)))
+    return Pile(map(partial(_typed, frame), each(found.rows)))
 
 
 # ---- SQL -----------------------------------------------------------------------------------------
