@@ -47,9 +47,9 @@ COMPILED: Final = {
     "sql.execute": "access context row_reader rows scan_condition usage",
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter",
-    "sql.execute.fastpath": "fewrows onerow point",
+    "sql.execute.fastpath": "at_once onerow parameters",
     "sql.functions": "context draws",
-    "sql.remote": "catalog numbers scope service session transaction",
+    "sql.remote": "catalog numbers paged_scan scope service session transaction",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance names outcome process session state",
     "sql.session.commands": "dispatch",
@@ -58,13 +58,13 @@ COMPILED: Final = {
     "sql.session.transaction": "commit",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text",
-    "storage": "mvcc newest_cache old_versions",
-    "storage.rocksdb": "engine memory snapshot",
+    "storage": "gaps mvcc newest_cache version_scan",
+    "storage.rocksdb": "engine memory snapshot walk",
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "txn": (
-        "commit commit_part conditional_locks coordinator deadlock followed following lease locks oracle participant "
-        "replica_store rows snapshots standby timestamps transaction waits writes"
+        "commit commit_part conditional_locks coordinator deadlock followed following lease locks newest oracle "
+        "participant point_reads replica_store rows scan snapshots spans standby timestamps transaction waits writes"
     ),
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""
@@ -85,7 +85,6 @@ INTERPRETED: Final = {
     "sql.session.plan_cache.statements": "mypyc crashes on it",
     "storage.rows.valuecodec": "functions as class attributes",
     "txn.reads": "asynchronous generators",
-    "txn.spans": "asynchronous generators",
 }
 """Hot modules that mypyc (2.4) does not take, and why."""
 

@@ -1,4 +1,4 @@
-"""Queries for few rows by an index give what the operators give, in and outside transactions."""
+"""Queries that run at once give what they give at a snapshot, in and outside transactions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import random
 import pytest
 
 from shardforge.sql.execute.executable import Executable
-from shardforge.sql.execute.fastpath import fewrows
+from shardforge.sql.execute.fastpath import at_once
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
 
@@ -80,16 +80,16 @@ async def both(session: Session, sql: str, monkeypatch: pytest.MonkeyPatch) -> t
     """The answers with and without the short way."""
     short = await run(session, sql)
     with monkeypatch.context() as patched:
-        patched.setattr(fewrows.FewRows, "rows_now", lambda *_: None)
+        patched.setattr(at_once.AtOnce, "rows_now", lambda *_: None)
         return short, await run(session, sql)
 
 
 @pytest.mark.parametrize("sharding", SHARDING)
 def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = []
-    read = fewrows.FewRows.rows_now
+    read = at_once.AtOnce.rows_now
 
-    def counted(self: fewrows.FewRows, *arguments: object) -> object:
+    def counted(self: at_once.AtOnce, *arguments: object) -> object:
         found = read(self, *arguments)  # type: ignore[arg-type]
         taken.append(found is not None)
         return found
@@ -113,7 +113,7 @@ def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest
                 if number % 25 == 20:
                     await run(session, choice.choice(("COMMIT", "ROLLBACK")))
 
-    monkeypatch.setattr(fewrows.FewRows, "rows_now", counted)
+    monkeypatch.setattr(at_once.AtOnce, "rows_now", counted)
     asyncio.run(main())
     assert sum(taken) > 50, "most queries went the other way"
 
@@ -164,12 +164,14 @@ def test_the_plans_that_qualify() -> None:
                 "SELECT random() FROM t WHERE a = 1": False,
                 "SELECT b FROM t WHERE a = 1 FOR UPDATE": False,
                 "SELECT count(*) FROM t WHERE a = 1": True,
-                "SELECT count(*) FROM t WHERE a = 1 GROUP BY b": False,
-                "SELECT count(DISTINCT b) FROM t WHERE a = 1": False,
+                "SELECT count(*) FROM t WHERE a = 1 GROUP BY b": True,
+                "SELECT count(DISTINCT b) FROM t WHERE a = 1": True,
+                "SELECT b FROM t ORDER BY id LIMIT 5": True,
+                "SELECT relname FROM pg_class WHERE oid = 1": False,
             }.items():
                 prepared = session.prepare(sql)
                 assert prepared is not None
                 assert isinstance(prepared.executable, Executable)
-                assert isinstance(prepared.executable.short, fewrows.FewRows) is short, sql
+                assert isinstance(prepared.executable.short, at_once.AtOnce) is short, sql
 
     asyncio.run(main())

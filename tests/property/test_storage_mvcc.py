@@ -82,7 +82,6 @@ def test_reads_and_scans(rocks: RocksEngine, model: Model, timestamp: int, bound
             if found is not None and found[1] is not None and start <= key < end:
                 expected.append((key, *found))
         assert list(mvcc.scan(reader, start, end, timestamp)) == expected
-        assert list(mvcc.scan(reader, start, end, timestamp, reverse=True)) == expected[::-1]
         assert mvcc.applied(reader) == b"7"
         reader.close()
 

@@ -20,7 +20,7 @@ from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.fastpath import fewrows
+from shardforge.sql.execute.fastpath import at_once
 from shardforge.sql.session.transaction import commit_key
 from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.storage import mvcc
@@ -160,7 +160,7 @@ async def _versions_only(_participant: Participant, _commit: PendingCommit, _key
 @pytest.mark.interpreted
 def test_a_short_join_amid_which_others_run_is_noticed() -> None:
     """Only a switch amid a statement shows it: the join reads the newest rows, and so sees half a commit."""
-    with patch.object(fewrows, "tried", lambda function, *args: function(*args)):
+    with patch.object(at_once, "tried", lambda function, *args: function(*args)):
         assert_noticed(1, workload="twins", faults=())
 
 

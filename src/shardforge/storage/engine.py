@@ -9,9 +9,8 @@ engine holds some prefix of the batches written, each whole or not at all; and e
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from pathlib import Path
-from typing import Literal, Protocol, Self
+from typing import Any, Literal, Protocol, Self
 
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
@@ -56,10 +55,6 @@ class Reader(Protocol):
         """The pairs of the span in key order, or against it; sees the state at this call."""
         ...
 
-    def pinned(self) -> Reader | None:
-        """A reader of the state at this call, on which a scan can go on from another key; None: there is none."""
-        ...
-
 
 class Outline:
     """An engine as a reader that does not read large values: their stubs stand in their place."""
@@ -70,21 +65,6 @@ class Outline:
         self.get = engine.get
         self.first = engine.first_stub
         self.scan = engine.scan_stubs
-
-    def pinned(self) -> None:
-        """A snapshot would read the large values."""
-
-
-class InTurns:
-    """A reader of an engine whose scans yield where a value is large."""
-
-    __slots__ = ("first", "get", "pinned", "scan")
-
-    def __init__(self, engine: Engine) -> None:
-        self.pinned = partial(engine.pinned, yields=True)
-        self.get = engine.get
-        self.first = engine.first
-        self.scan = engine.scan_in_turns
 
 
 class Sparse:
@@ -97,9 +77,6 @@ class Sparse:
         self.first = engine.first_stub
         self.scan = engine.scan_sparse
 
-    def pinned(self) -> None:
-        """None: this reader's scans show no single state."""
-
 
 class Snapshot(Reader, Protocol):
     """The engine's state at one moment; later writes do not show."""
@@ -109,14 +86,53 @@ class Snapshot(Reader, Protocol):
         ...
 
 
+class Walk(Protocol):
+    """An iterator over the engine's state at one moment. Its steps are attributes, so that they cost one call each.
+
+    After a seek it stands on the nearest pair, which may lie outside the span. `key()` is None where it stands on none.
+    """
+
+    bound: bytes | None
+    """It finds no key from here on; None: it serves any span."""
+
+    @property
+    def key(self) -> Any: ...
+    @property
+    def value(self) -> Any: ...
+    @property
+    def next(self) -> Any: ...
+    @property
+    def previous(self) -> Any: ...
+
+    def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
+        """Go to the first pair of a span, or in reverse to the last. Steps have to keep that direction."""
+        ...
+
+    def gave_up(self) -> bool:
+        """Why it stands on no pair: it met many removed keys, or else there is none. Raises: StorageError."""
+        ...
+
+    def whole(self, key: bytes, stub: bytes) -> bytes:
+        """The large value for a stub. It yields meanwhile, and needs a seek afterwards."""
+        ...
+
+    def is_current(self) -> bool:
+        """Whether nothing has been written since its moment."""
+        ...
+
+    def close(self) -> None:
+        """Let the engine have it back; it is not used afterwards."""
+        ...
+
+
 class Engine(Reader, Protocol):
     """One shard's bytes. Writes come from one thread at a time; reads and flushes from any."""
 
     damage: DamageError | None
     """The first damage that anybody met here, readers of snapshots included."""
 
-    def pinned(self, *, yields: bool = False) -> Reader | None:
-        """See `Reader`. `yields`: it yields while it reads a large value."""
+    def walk(self, end: bytes, *, thorough: bool = False) -> Walk:
+        """A walk over the state now, for keys below `end` at least. A `thorough` one never gives up, and costs more."""
         ...
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
@@ -125,10 +141,6 @@ class Engine(Reader, Protocol):
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """Like `scan`, but a value of many megabytes may be a stub."""
-        ...
-
-    def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """Like `scan`, but yields while a large value is read."""
         ...
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:

@@ -1,92 +1,109 @@
-"""Remembers spans where scans found nothing but deleted rows, so that the next scans begin behind them.
+"""Remembers spans where scans found nothing but deleted rows, so that the next scans jump over them.
 
-Deleted rows stay for readers at older timestamps. The first row of a queue, whose jobs are taken from one end, lies
-behind all that were deleted there of late. A scan that passed many of them leaves its gap here.
+Deleted rows stay for readers at older timestamps, and RocksDB steps over their keys until it compacts them. The next
+job of a queue lies behind all that were finished of late. A scan that passed many of them leaves its gap here.
 
 Invariant: nobody who reads at or after a gap's timestamp sees a row in it. Whoever notes one has seen all versions
-there so far; every later row makes it smaller.
+there so far; every later row divides it. No two gaps overlap.
 PURE.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from typing import Final
 
-from shardforge.storage import mvcc
-from shardforge.storage.engine import Reader
+GAPS_MAX: Final = 512
+"""At this number, the half that has not been used for the longest time is forgotten."""
+YOUNG_NOTES: Final = 4
+"""The last gaps are not joined to their neighbours: readers whose snapshot is a moment old could then use neither."""
 
-GAPS_MAX: Final = 64
 
+class Gap:
+    """The keys of [start, end) without a row, as of a timestamp. `noted` and `used` count notes."""
 
-class Gap(NamedTuple):
-    """The keys of [start, end) without a row, as of a timestamp."""
-
-    start: bytes
-    end: bytes
-    timestamp: int
+    def __init__(self, start: bytes, end: bytes, timestamp: int, noted: int, used: int) -> None:
+        self.start = start
+        self.end = end
+        self.timestamp = timestamp
+        self.noted = noted
+        self.used = used
 
 
 class Gaps:
-    """The gaps of one shard, by the edge from which they are scanned, and the direction."""
-
-    __slots__ = ("_found", "_newest")
+    """The gaps of one shard, in key order."""
 
     def __init__(self) -> None:
-        self._found: dict[tuple[bytes, bool], Gap] = {}
-        self._newest = 0
-        """No row that was written is newer."""
+        self._gaps: list[Gap] = []
+        self._starts: list[bytes] = []
+        self._notes = 0
 
-    def scan(
-        self, reader: Reader, start: bytes, end: bytes, timestamp: int, *, reverse: bool
-    ) -> Iterator[tuple[bytes, int, bytes]]:
-        """The rows that `mvcc.scan` gives of the shard's engine, or of a snapshot taken since `timestamp` was given.
+    def after(self, start: bytes, timestamp: int) -> bytes:
+        """Where a scan at `timestamp` that would begin at `start` may begin."""
+        gaps = self._gaps
+        at = bisect_right(self._starts, start) - 1 if gaps else -1
+        while 0 <= at < len(gaps) and gaps[at].start <= start < gaps[at].end and gaps[at].timestamp <= timestamp:
+            gaps[at].used, start = self._notes, gaps[at].end
+            if not self._join(at - 1):
+                at += 1
+        return start
 
-        Others may run while it passes many versions.
-        """
-        low, high = start, end
-        gap = self._found.get((end if reverse else start, reverse)) if self._found else None
-        if gap is not None and timestamp >= gap.timestamp:
-            if reverse:
-                high = max(start, gap.start)
-            else:
-                low = min(end, gap.end)
+    def before(self, end: bytes, timestamp: int) -> bytes:
+        """The same for a scan that goes backwards from `end`."""
+        gaps = self._gaps
+        at = bisect_left(self._starts, end) - 1 if gaps else -1
+        while at >= 0 and end <= gaps[at].end and gaps[at].timestamp <= timestamp:
+            gaps[at].used, end = self._notes, gaps[at].start
+            self._join(at)
+            at -= 1
+        return end
 
-        def passed(first: bytes | None) -> None:
-            if reverse:
-                self._note(Gap(start if first is None else first + b"\x00", end, timestamp), reverse=True)
-            else:
-                self._note(Gap(start, first or end, timestamp), reverse=False)
+    def _join(self, at: int) -> bool:
+        """Make one gap of this one and the next, if they touch and neither is young."""
+        if at < 0 or at + 1 >= len(self._gaps):
+            return False
+        first, second = self._gaps[at], self._gaps[at + 1]
+        if first.end != second.start or max(first.noted, second.noted) > self._notes - YOUNG_NOTES:
+            return False
+        first.end, first.timestamp, first.used = second.end, max(first.timestamp, second.timestamp), self._notes
+        del self._gaps[at + 1], self._starts[at + 1]
+        return True
 
-        return mvcc.scan(reader, low, high, timestamp, reverse=reverse, passed=passed, run_preemptible=True)
+    def note(self, start: bytes, end: bytes, timestamp: int) -> None:
+        """Remember a span in which every key's newest version is a tombstone at or before `timestamp`."""
+        gaps = self._gaps
+        first, behind = bisect_left(self._starts, start), bisect_left(self._starts, end)
+        if first:
+            start = max(start, gaps[first - 1].end)
+        if behind > first and gaps[behind - 1].end > end:
+            behind -= 1
+            end = gaps[behind].start
+        if start < end:
+            self._notes += 1
+            self._replace(first, behind, [Gap(start, end, timestamp, self._notes, self._notes)])
 
-    def _note(self, gap: Gap, *, reverse: bool) -> None:
-        """Remember a gap that was just found, unless it may have rows that the reader did not see."""
-        if gap.timestamp >= self._newest:
-            edge = (gap.end if reverse else gap.start, reverse)
-            if self._found.pop(edge, None) is None and len(self._found) >= GAPS_MAX:
-                del self._found[next(iter(self._found))]
-            self._found[edge] = gap
+    def _replace(self, first: int, behind: int, gaps: list[Gap]) -> None:
+        self._gaps[first:behind] = gaps
+        self._starts[first:behind] = [gap.start for gap in gaps]
+        if len(self._gaps) >= GAPS_MAX:
+            by_use = sorted([(gap.used, place) for place, gap in enumerate(self._gaps)])
+            self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[GAPS_MAX // 2 :]])]
+            self._starts = [gap.start for gap in self._gaps]
 
     def wrote(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:
         """Versions (key, timestamp, value) were applied."""
-        found = self._found
-        keys = []
-        for key, timestamp, value in versions:
-            if value is not None:
-                keys.append(key)
-                self._newest = max(self._newest, timestamp)
-        if not keys or not found:
+        if not self._gaps:
             return
-        keys.sort()
-        for edge, gap in found.items():
-            first, behind = bisect_left(keys, gap.start), bisect_left(keys, gap.end)
-            if first < behind:
-                found[edge] = (
-                    gap._replace(start=keys[behind - 1] + b"\x00") if edge[1] else gap._replace(end=keys[first])
-                )
+        for key, _, value in versions:
+            at = -1 if value is None else bisect_right(self._starts, key) - 1
+            if at >= 0 and key < self._gaps[at].end:
+                gap = self._gaps[at]
+                parts = [(gap.start, key), (key + b"\x00", gap.end)]
+                # Older than the whole, so that rows which come one behind the other push out no gap that is in use.
+                left = [Gap(start, end, gap.timestamp, gap.noted, gap.used - 1) for start, end in parts if start < end]
+                self._replace(at, at + 1, left)
 
     def clear(self) -> None:
         """The engine was replaced, or has keys of another shard now."""
-        self._found.clear()
+        self._gaps, self._starts = [], []

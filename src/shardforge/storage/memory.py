@@ -61,9 +61,10 @@ class MemorySnapshot:
                 start = edge + b"\x00"
             size = _SCAN_CHUNK
 
-    def pinned(self) -> MemorySnapshot:
-        """The snapshot itself, as its state never changes."""
-        return self
+    @property
+    def is_current(self) -> bool:
+        """Whether nothing has been written since."""
+        return not self.undo and self._pairs is self._engine.pairs
 
     def _chunk(self, start: bytes, end: bytes, *, reverse: bool, size: int) -> tuple[list[Pair], bytes | None]:
         """About `size` pairs, and the last key looked at (None at the span's end)."""
@@ -85,6 +86,53 @@ class MemorySnapshot:
         """Stop saving replaced values for this snapshot."""
         self._engine.forget(self)
         self.undo = SortedDict()
+
+
+class MemoryWalk:
+    """See `Walk`. It never gives up."""
+
+    def __init__(self, state: MemorySnapshot) -> None:
+        self.bound: bytes | None = None
+        self._state = state
+        self._pairs: Iterator[Pair] = iter(())
+        self._pair: Pair | None = None
+
+    def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
+        """See `Walk`."""
+        self._pairs = self._state.scan(start, end, reverse=reverse)
+        self.next()
+
+    def key(self) -> bytes | None:
+        """The key of the pair that it stands on."""
+        return None if self._pair is None else self._pair[0]
+
+    def value(self) -> bytes | None:
+        """The value of that pair."""
+        return None if self._pair is None else self._pair[1]
+
+    def next(self) -> None:
+        """Take a step in the direction of the last seek."""
+        self._pair = next(self._pairs, None)
+
+    def previous(self) -> None:
+        """The same step."""
+        self.next()
+
+    def gave_up(self) -> bool:
+        """See `Walk`."""
+        return False
+
+    def whole(self, key: bytes, stub: bytes) -> bytes:
+        """Memory has no stubs, so this is a value that looks like one."""
+        return stub
+
+    def is_current(self) -> bool:
+        """See `Walk`."""
+        return self._state.is_current
+
+    def close(self) -> None:
+        """See `Walk`."""
+        self._state.close()
 
 
 def _between(pairs: SortedDict, start: bytes, end: bytes, *, reverse: bool) -> Iterator[bytes]:
@@ -158,7 +206,6 @@ class MemoryEngine:
 
     first_stub = first
     scan_stubs = scan
-    scan_in_turns = scan
     scan_sparse = scan
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
@@ -234,8 +281,9 @@ class MemoryEngine:
             self._snapshots.add(snapshot)
         return snapshot
 
-    def pinned(self, *, yields: bool = False) -> None:
-        """Each snapshot makes writes dearer, so scans step over all versions here."""
+    def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
+        """See `Engine`."""
+        return MemoryWalk(self.snapshot())
 
     def forget(self, snapshot: MemorySnapshot) -> None:
         """Stop saving replaced values for `snapshot`."""

@@ -24,14 +24,13 @@ row. `NewestCache` makes the newest version of a hot key a dictionary look-up.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.storage.engine import Outline, Pair, Reader, Write
-from shardforge.storage.old_versions import needed_pairs
 
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
@@ -50,8 +49,6 @@ PORTION_BYTES: Final = 1 << 20
 
 LOOKED_AT_ONCE: Final = 256
 """Versions that a scan passes before others run."""
-PASSED_MIN: Final = 50
-"""A scan that looked at fewer versions before its first row was quick enough."""
 
 KINDS: Final = (b"v", b"i", b"c", b"t", b"f")
 """The prefixes of the engine's keys that belong to user keys."""
@@ -284,24 +281,23 @@ def _suffixed_pairs(reader: Reader, kind: bytes, start: bytes, end: bytes, *, re
     return reader.scan(kind + start, engine_end, reverse=reverse)
 
 
-def scan(
-    reader: Reader,
-    start: bytes,
-    end: bytes,
-    timestamp: int,
-    *,
-    reverse: bool = False,
-    passed: Callable[[bytes | None], None] | None = None,
-    run_preemptible: bool = False,
-) -> Iterator[tuple[bytes, int, bytes]]:
+def scan(reader: Reader, start: bytes, end: bytes, timestamp: int) -> Iterator[tuple[bytes, int, bytes]]:
     """(key, version timestamp, value) of each key that a reader at `timestamp` sees, in key order.
 
-    `passed` is told when many versions came first: of the first key that this or a later reader sees, or None.
-    `run_preemptible`: others may run while it passes many versions, as those of deleted rows.
+    It steps over every version, on any reader. Transactions read by `version_scan`.
     """
-    if reverse:
-        return _scan_backwards(reader, start, end, timestamp, passed, run_preemptible)
-    return _scan_forwards(reader, start, end, timestamp, passed, run_preemptible)
+    seen, done = newest_suffix(timestamp), b""
+    for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
+        key, suffix = engine_key[1:-8], engine_key[-8:]
+        if key != done and suffix >= seen and start <= key < end:
+            done = key
+            if is_row(engine_key):
+                yield key, (_TOP - _unpack_u64(suffix)[0]) >> 1, value
+
+
+def newest_suffix(timestamp: int) -> bytes:
+    """The suffixes from this one on are those of versions at or before `timestamp`."""
+    return _pack_u64(_TOP - (timestamp << 1 | 1))
 
 
 def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
@@ -316,87 +312,6 @@ def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
         if not len(found) % ROWS:
             yield_point()
     return found, False
-
-
-def _scan_forwards(
-    reader: Reader,
-    start: bytes,
-    end: bytes,
-    timestamp: int,
-    passed: Callable[[bytes | None], None] | None,
-    run_preemptible: bool,
-) -> Iterator[tuple[bytes, int, bytes]]:
-    seen = _pack_u64(_TOP - (timestamp << 1 | 1))
-    unpack = _unpack_u64
-    done = b""
-    looked = 0
-    low, high = history_span(start, end)
-    for engine_key, value in needed_pairs(reader, low, high, seen, reverse=False):
-        looked += 1
-        if run_preemptible and not looked % LOOKED_AT_ONCE:
-            yield_point()
-        key = engine_key[1:-8]
-        if key == done:
-            continue
-        suffix = engine_key[-8:]
-        if suffix < seen:
-            if passed is not None and start <= key < end:
-                if looked > PASSED_MIN:
-                    passed(key)
-                passed = None
-            continue
-        if not start <= key < end:
-            continue
-        done = key
-        packed = _TOP - unpack(suffix)[0]
-        if not packed & 1:
-            if passed is not None:
-                if looked > PASSED_MIN:
-                    passed(key)
-                passed = None
-            yield key, packed >> 1, value
-    if passed is not None and looked > PASSED_MIN:
-        passed(None)
-
-
-def _scan_backwards(
-    reader: Reader,
-    start: bytes,
-    end: bytes,
-    timestamp: int,
-    passed: Callable[[bytes | None], None] | None,
-    run_preemptible: bool,
-) -> Iterator[tuple[bytes, int, bytes]]:
-    seen = _pack_u64(_TOP - (timestamp << 1 | 1))
-    current, suffix, row = b"", b"", b""  # the newest visible version of the key at hand
-    looked = 0
-    low, high = history_span(start, end)
-    for engine_key, value in needed_pairs(reader, low, high, seen, reverse=True):
-        looked += 1
-        if run_preemptible and not looked % LOOKED_AT_ONCE:
-            yield_point()
-        key = engine_key[1:-8]
-        if key != current:
-            if suffix and suffix[-1] & 1:
-                if passed is not None:
-                    if looked > PASSED_MIN:
-                        passed(current)
-                    passed = None
-                yield current, (_TOP - _unpack_u64(suffix)[0]) >> 1, row
-            current, suffix = key, b""
-        if not start <= key < end:
-            continue
-        if engine_key[-8:] >= seen:
-            suffix, row = engine_key[-8:], value
-        elif passed is not None:
-            if looked > PASSED_MIN:
-                passed(key)
-            passed = None
-    found = bool(suffix and suffix[-1] & 1)
-    if passed is not None and looked > PASSED_MIN:
-        passed(current if found else None)
-    if found:
-        yield current, (_TOP - _unpack_u64(suffix)[0]) >> 1, row
 
 
 def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:

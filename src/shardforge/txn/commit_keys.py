@@ -102,7 +102,7 @@ class CommitKeyCollector:
                 keys = [key for key, _, _ in page.rows]
             else:
                 found = participant.open_scan(low, high, horizon, reverse=False)
-                keys = [key for key, _, _ in islice(found, RECORDS_A_TRANSACTION)]
+                keys = [key for key, _ in islice(found, RECORDS_A_TRANSACTION)]
             if keys:
                 return keys
         return []

@@ -22,7 +22,6 @@ from shardforge.shard.descriptor import META_START
 from shardforge.shard.files import ReadOnly
 from shardforge.shard.router import Router
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.commit import CommitProcess
@@ -230,22 +229,9 @@ class Coordinator:
         except (DamageError, LargeRowError):  # who may wait can have it from another node, or in its time
             return None
 
-    def newest_span_now(
-        self, start: bytes, end: bytes, limit: int, *, reverse: bool
-    ) -> list[tuple[bytes, bytes]] | None:
-        """Up to `limit` of the newest committed rows of a span; None when they are not known without waiting."""
-        participant, _, high = self.router.part(start, end)
-        if high < end or participant.remote is not None or not participant.replica.led_term:
-            return None
-        if not self._lease_held():
-            return None
-        if any(commit.touches(start, end) for commit in participant.pending.commits.values()):
-            return None
-        try:
-            found = participant.open_scan(start, end, self.oracle.last, reverse=reverse)
-            return [(key, value) for key, _, value in islice(found, limit)]
-        except (DamageError, EngineClosedError):
-            return None
+    def newest_timestamp(self) -> Timestamp:
+        """A timestamp at which the newest committed versions are seen in this moment; 0 if that is not known."""
+        return self.oracle.last if self._lease_held() else Timestamp(0)
 
     async def fetch(self, keys: Iterable[bytes]) -> None:
         """Have the newest versions of many keys at hand, for locking them; see `Participant.fetch`."""

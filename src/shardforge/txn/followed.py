@@ -22,7 +22,7 @@ from shardforge.shard.replica import Replica
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, InTurns, Pair, Snapshot
+from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, CacheMemory, Entry, NewestCache
 from shardforge.txn.coordinator import Coordinator
@@ -79,34 +79,6 @@ class FrozenReplica:
     def defer(self, command: Command, done: Done) -> None:
         """Refuse."""
         done(Outcome.REFUSED)
-
-
-class KeptView:
-    """An engine's state, and from which timestamp on it has everything."""
-
-    def __init__(self, state: Snapshot, kept_from: Timestamp) -> None:
-        self._state = state
-        self.kept_from = kept_from
-
-    def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
-        return self._state.get(key)
-
-    def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span."""
-        return self._state.first(start, end)
-
-    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span."""
-        return self._state.scan(start, end, reverse=reverse)
-
-    def pinned(self) -> Snapshot:
-        """The state, which never changes."""
-        return self._state
-
-    def close(self) -> None:
-        """Let go of the state."""
-        self._state.close()
 
 
 class FollowedShard(Participant):
@@ -177,26 +149,18 @@ class FollowedShard(Participant):
         """No commit under way is of any interest below a closed timestamp."""
         return None
 
-    def open_scan(
-        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, run_preemptible: bool = False
-    ) -> Iterator[tuple[bytes, int, bytes]]:
-        """(key, timestamp, value) in key order, of the state at this call. `run_preemptible`: as a participant's."""
-        engine = self.engine_at(timestamp)
-        reader = InTurns(engine) if run_preemptible else engine
-        return self.whole(mvcc.scan(reader, start, end, timestamp, reverse=reverse, run_preemptible=run_preemptible))
+    @property
+    def gaps(self) -> Gaps:
+        """Those of the replica, which keeps them true."""
+        return self._source.gaps
 
-    def view(self) -> Snapshot:
-        """The engine's state now, for `scan_view`."""
-        return KeptView(self.engine_at(self.kept_from).snapshot(), self.kept_from)
+    def open_scan(self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool) -> Iterator[Pair]:
+        """(key, value) in key order, or against it, of the state at this call."""
+        return self.whole(super().open_scan(start, end, timestamp, reverse=reverse))
 
-    def scan_view(
-        self, view: Snapshot, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool
-    ) -> Iterator[tuple[bytes, int, bytes]]:
-        """(key, timestamp, value) in key order, of the state when `view` was taken."""
-        assert isinstance(view, KeptView), "made by `view`"
-        if timestamp < view.kept_from:
-            raise too_old()
-        return self.whole(mvcc.scan(view, start, end, timestamp, reverse=reverse, run_preemptible=True))
+    async def replaced(self, damage: DamageError) -> None:
+        """Raise 57P03: another node answers."""
+        raise being_replaced(self._source.id) from damage
 
     def open_keys(self, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
         """The engine's keys of a span of versions, of the state at this call."""

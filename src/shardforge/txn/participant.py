@@ -42,10 +42,11 @@ from shardforge.shard.remote.replica import RemoteReplica
 from shardforge.shard.weights import largest_value
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, InTurns, Outline, Snapshot, Sparse
+from shardforge.storage.engine import Engine, Outline, Pair, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
+from shardforge.storage.version_scan import rows_of
 from shardforge.txn.bulk import fragments
 from shardforge.txn.locks import LockTable
 
@@ -353,27 +354,24 @@ class Participant:
         """The pending commit that decides what a reader at `timestamp` sees."""
         return self.pending.visible(key, timestamp)
 
-    def open_scan(
-        self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool, run_preemptible: bool = False
-    ) -> Iterator[tuple[bytes, int, bytes]]:
-        """(key, timestamp, value) in key order, of the state at this call.
+    @property
+    def kept_from(self) -> Timestamp:
+        """Readers below it may miss what was removed. The leading node keeps what its readers need."""
+        return Timestamp(0)
 
-        `run_preemptible`: the caller does not mind that others run while a large value is read.
-        """
+    @property
+    def gaps(self) -> Gaps:
+        """What scans of the engine jump over."""
+        return self.replica.gaps
+
+    def engine_at(self, timestamp: Timestamp) -> Engine:
+        """The engine, for what a reader at `timestamp` opens before it yields."""
         assert self._engine is not None, "asked of a shard that is led here"
-        reader = InTurns(self._engine) if run_preemptible else self._engine
-        return self.replica.gaps.scan(reader, start, end, timestamp, reverse=reverse)
+        return self._engine
 
-    def view(self) -> Snapshot:
-        """The engine's state now, for `scan_view`."""
-        assert self._engine is not None, "asked of a shard that is led here"
-        return self._engine.snapshot()
-
-    def scan_view(
-        self, view: Snapshot, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool
-    ) -> Iterator[tuple[bytes, int, bytes]]:
-        """(key, timestamp, value) in key order, of the state when `view` was taken."""
-        return self.replica.gaps.scan(view, start, end, timestamp, reverse=reverse)
+    def open_scan(self, start: bytes, end: bytes, timestamp: Timestamp, *, reverse: bool) -> Iterator[Pair]:
+        """(key, value) in key order, or against it, of the state at this call."""
+        return rows_of(self.engine_at(timestamp), self.gaps, start, end, timestamp, reverse=reverse)
 
     def open_keys(self, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
         """The engine's keys of a span of versions, for a reader at `timestamp`, of the state at this call."""

@@ -1,23 +1,22 @@
 """Reading a transaction's view: a snapshot of the shards, with its own writes on top.
 
-`scan_span` merges its writes, and what is committed but not yet
-resolved, into the engine's versions; `ReadSet` remembers what a serializable transaction has seen, absent
-keys included, for rule R3.
+`settled_part` waits for the commits that a scan has to know, and collects what is committed but not yet resolved.
+`ReadSet` remembers what a serializable transaction has seen, absent keys included, for rule R3.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, preemptible, yield_now
+from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.command import Intent, decode_intent, intent_at
 from shardforge.shard.pending import PendingCommit
-from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
+from shardforge.shard.remote.replica import StaleSpanError
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -25,15 +24,12 @@ from shardforge.storage.engine import Sparse
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.rocksdb.large_values import is_stub
 from shardforge.txn.participant import Participant
-from shardforge.txn.remote_filter import RemoteFilter
 
 CHUNK_MIN = 64
 CHUNK_MAX = 1024
 INTENTS_MAX = 1024
 """A scan looks at so many intents together."""
 INTENTS_A_PAGE = 2000
-ROWS_BEFORE_YIELD = 1024
-"""A scan lets other tasks run after this many rows: some three milliseconds."""
 
 Chunk = list[tuple[bytes, bytes]]
 
@@ -252,112 +248,3 @@ async def _add_intents(
             if not left:
                 return (key, high) if reverse else (low, key + b"\x00")
     return low, high
-
-
-async def scan_span(
-    participant: Participant,
-    start: bytes,
-    end: bytes,
-    timestamp: Timestamp,
-    overlay: Mapping[bytes, bytes | None],
-    remote_filter: RemoteFilter | None,
-    *,
-    reverse: bool,
-    first_chunk: int,
-) -> AsyncIterator[Chunk]:
-    """Chunks of one shard's part of a scan, in order, with what lies over the engine's versions.
-
-    The engine's iterator is a state of the moment when no open pending commit was visible (`settled_part`, just
-    before); whatever is marked later draws a timestamp above the reader's, so one look at the pending commits is
-    enough.
-    """
-    if participant.remote is not None:
-        rows_max = first_chunk if remote_filter is None else remote_filter.first_page(first_chunk)
-        data = b"" if remote_filter is None else remote_filter.data
-        pages = _pages(participant.remote, start, end, timestamp, data, reverse=reverse, rows_max=rows_max)
-        async for chunk in _merged(pages, overlay, reverse=reverse):
-            yield chunk
-        return
-    versions = participant.open_scan(start, end, timestamp, reverse=reverse, run_preemptible=True)
-    rows: Iterator[tuple[bytes, bytes]] = ((key, value) for key, _, value in versions)
-    if overlay:
-        rows = _merge(rows, sorted(overlay.items(), reverse=reverse), reverse=reverse)
-    size = first_chunk
-    since_yield = 0
-    more = True
-    while more:
-        chunk, more = mvcc.portion(rows, size)
-        if not chunk:
-            return
-        yield chunk
-        since_yield += size
-        if since_yield >= ROWS_BEFORE_YIELD or len(chunk) < size:
-            since_yield = 0
-            await yield_now()
-        size = min(size * 4, CHUNK_MAX)
-
-
-async def _pages(
-    remote: RemoteReplica,
-    start: bytes,
-    end: bytes,
-    timestamp: Timestamp,
-    remote_filter: bytes,
-    *,
-    reverse: bool,
-    rows_max: int,
-) -> AsyncIterator[tuple[Chunk, bytes]]:
-    """Chunks of a span of a remote shard, each with the bound up to which it is all that passes."""
-    while True:
-        page = await remote.scan(((start, end),), timestamp, rows_max, reverse=reverse, remote_filter=remote_filter)
-        chunk = [(key, value) for key, _, value in page.rows]
-        if page.position < 0:
-            yield chunk, start if reverse else end
-            return
-        if reverse:
-            end = page.bound
-        else:
-            start = page.bound + b"\x00"
-        yield chunk, end if reverse else start
-        rows_max = min(rows_max * 4, CHUNK_MAX)
-
-
-async def _merged(
-    pages: AsyncIterator[tuple[Chunk, bytes]],
-    overlay: Mapping[bytes, bytes | None],
-    *,
-    reverse: bool,
-) -> AsyncIterator[Chunk]:
-    """The pages with what lies over them."""
-    over = sorted(overlay.items(), reverse=reverse)
-    at = 0
-    async for chunk, bound in pages:
-        upto = at
-        while upto < len(over) and (over[upto][0] >= bound if reverse else over[upto][0] < bound):
-            upto += 1
-        part = over[at:upto]
-        at = upto
-        merged = list(_merge(iter(chunk), part, reverse=reverse)) if part else chunk
-        if merged:
-            yield merged
-
-
-def _merge(
-    rows: Iterator[tuple[bytes, bytes]],
-    overlay: Sequence[tuple[bytes, bytes | None]],
-    *,
-    reverse: bool,
-) -> Iterator[tuple[bytes, bytes]]:
-    """Merge both sources in order. Where both have a key the overlay wins, and None hides it."""
-    row = next(rows, None)
-    for key, value in each(overlay):  # all of them may hide rows, so that nothing is yielded
-        while row is not None and (row[0] > key if reverse else row[0] < key):
-            yield row
-            row = next(rows, None)
-        if row is not None and row[0] == key:
-            row = next(rows, None)
-        if value is not None:
-            yield key, value
-    if row is not None:
-        yield row
-    yield from rows

@@ -13,13 +13,11 @@ from collections.abc import Callable
 class RemoteFilter:
     """One scan's. `make` gives the bytes, empty when all rows pass; it is asked once, if a remote shard is read."""
 
-    __slots__ = ("_data", "_make", "_rows_wanted")
+    __slots__ = ("_data", "_make")
 
-    def __init__(self, make: Callable[[], bytes], rows_wanted: int | None = None) -> None:
-        """`rows_wanted`: about so many rows that pass will be taken; None: all."""
+    def __init__(self, make: Callable[[], bytes]) -> None:
         self._make = make
         self._data: bytes | None = None
-        self._rows_wanted = rows_wanted
 
     @property
     def data(self) -> bytes:
@@ -27,9 +25,3 @@ class RemoteFilter:
         if self._data is None:
             self._data = self._make()
         return self._data
-
-    def first_page(self, rows_max: int) -> int:
-        """How many rows to ask for first, at most `rows_max`: no more than are wanted, if only such are sent."""
-        if self._rows_wanted is None or not self.data:
-            return rows_max
-        return max(1, min(rows_max, self._rows_wanted))

@@ -3,15 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from shardforge.txn.reads import CHUNK_MAX, Chunk
-
-if TYPE_CHECKING:
-    from shardforge.txn.remote_filter import RemoteFilter
-    from shardforge.txn.transaction import Transaction
 
 Span: TypeAlias = tuple[bytes, bytes]
 
@@ -73,55 +67,3 @@ async def heads(scan: Scan) -> list[Head]:
         if number >= cut or len(head.pairs) == scan.most:
             head.rest = scan.behind(number, head.pairs[-1][0]) if head.pairs else scan.spans[number]
     return found
-
-
-class ChunkScan(Scan):
-    """A scan by a transaction's chunks."""
-
-    def __init__(
-        self, transaction: Transaction, spans: list[Span], most: int, reverse: bool, remote_filter: RemoteFilter | None
-    ) -> None:
-        super().__init__(spans, most, reverse)
-        self._transaction = transaction
-        self._remote_filter = remote_filter
-        self._at = 0
-        self._rest = spans[0] if spans else (b"", b"")
-        self._left = most
-        self._chunks: AsyncGenerator[Chunk, None] | None = None
-
-    async def next(self, goal: int) -> Chunk | None:
-        reverse, transaction, sift = self.reverse, self._transaction, self._remote_filter
-        while self._chunks is None and self._at < len(self.spans):
-            if goal >= CHUNK_MAX and self.most == UNLIMITED:
-                spans = [self._rest, *self.spans[self._at + 1 :]]
-                self._chunks = transaction.scan_spans(spans, reverse=reverse, remote_filter=sift)
-                break
-            limit = min(goal, self._left)
-            chunks = transaction.scan(*self._rest, reverse=reverse, limit=limit, remote_filter=sift)
-            found = [pair async for chunk in chunks for pair in chunk]
-            self.numbers = [self._at] * len(found)
-            self._left -= len(found)
-            if len(found) < limit or not self._left:
-                self._next_span()
-            else:
-                self._rest = self.behind(self._at, found[-1][0])
-            if found:
-                return found
-        chunk = None if self._chunks is None else await anext(self._chunks, None)
-        self.numbers = []
-        for key, _ in chunk or ():
-            while not self._rest[0] <= key < self._rest[1]:
-                self._next_span()
-            self.numbers.append(self._at)
-            self._rest = self.behind(self._at, key)
-        return chunk
-
-    def _next_span(self) -> None:
-        self._at, self._left = self._at + 1, self.most
-        if self._at < len(self.spans):
-            self._rest = self.spans[self._at]
-
-    def close(self) -> None:
-        if self._chunks is not None:
-            with suppress(StopIteration):  # its end waits for nothing
-                self._chunks.aclose().send(None)

@@ -77,11 +77,9 @@ class StandbyCoordinator(Coordinator):
         """None: no version is known to be the newest."""
         return None
 
-    def newest_span_now(
-        self, start: bytes, end: bytes, limit: int, *, reverse: bool
-    ) -> list[tuple[bytes, bytes]] | None:
-        """None: no version is known to be the newest."""
-        return None
+    def newest_timestamp(self) -> Timestamp:
+        """0: no version is known to be the newest."""
+        return Timestamp(0)
 
     async def read_latest(self, key: bytes) -> bytes | None:
         """The value as of the timestamp."""

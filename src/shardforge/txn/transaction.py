@@ -19,21 +19,23 @@ from shardforge.errors import QueryError, TransactionError, serialization_failur
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, free_later, yield_now, yield_point
+from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import Streamed, load, stream
+from shardforge.txn.chunks import chunks_of, count_spans
 from shardforge.txn.conditional_locks import lock_existing, lock_proposed, lock_vacant, staying_row
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.reads import Chunk, ReadSet, begun, newest_settled, read_settled
+from shardforge.txn.point_reads import get_many
+from shardforge.txn.reads import CHUNK_MAX, CHUNK_MIN, Chunk, ReadSet, begun, newest_settled, read_settled
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
-from shardforge.txn.scan import UNLIMITED, ChunkScan, Head, Scan, Span, heads
-from shardforge.txn.spans import count_spans, scan, scan_spans
+from shardforge.txn.scan import UNLIMITED, Head, Scan, Span, heads
+from shardforge.txn.spans import SpanScan
 from shardforge.txn.writes import WriteBuffer
 
 if TYPE_CHECKING:
@@ -209,6 +211,7 @@ class Transaction:
             if seen:
                 return value
             if seen is None and self._is_intent(key):
+                takes_long()
                 return await self._streamed_value(key)
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
@@ -221,6 +224,7 @@ class Transaction:
                 return participant.read_now(key, timestamp)
             except (DamageError, LargeRowError):
                 slowly = True
+        takes_long()
         return await read_settled(router, key, timestamp)
 
     def newest_now(self, key: bytes) -> Entry | None:
@@ -231,29 +235,22 @@ class Transaction:
         values = self.writes.values
         if values and key in values:
             return None if self.writes.hidden else (0, values[key])
-        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self.stays:
-            return None
-        return self._coordinator.newest_now(key)
+        return self._coordinator.newest_now(key) if self.sees_newest else None
 
-    def newest_span_now(
-        self, start: bytes, end: bytes, limit: int, *, reverse: bool
-    ) -> list[tuple[bytes, bytes]] | None:
-        """Like `newest_now`, for up to `limit` rows of a span; None also where it has written any of them."""
-        if self.isolation is not Isolation.READ_COMMITTED or self.streamed is not None or self.stays:
-            return None
-        if self.writes.touches(start, end):
-            return None
-        return self._coordinator.newest_span_now(start, end, limit, reverse=reverse)
+    @property
+    def sees_newest(self) -> bool:
+        """Whether its next statement sees the newest committed versions, under nothing but the writes in memory."""
+        return self.isolation is Isolation.READ_COMMITTED and self.streamed is None and not self.stays
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
-        return [await self.get(key) for key in each(keys)]
+        return await get_many(self, self._coordinator.router, keys)
 
     def open_scan(
         self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
         """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
-        return ChunkScan(self, spans, most, reverse, remote_filter)
+        return SpanScan(self, self._coordinator, spans, most, reverse, remote_filter)
 
     async def spans_many(
         self, spans: list[Span], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
@@ -262,25 +259,14 @@ class Transaction:
         return await heads(self.open_scan(spans, most, reverse=reverse, remote_filter=remote_filter))
 
     def scan(
-        self,
-        start: bytes,
-        end: bytes,
-        *,
-        reverse: bool = False,
-        limit: int | None = None,
-        remote_filter: RemoteFilter | None = None,
+        self, start: bytes, end: bytes, *, reverse: bool = False, limit: int | None = None
     ) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of [start, end) in key order, or against it; own writes included.
+        """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
+        return chunks_of(self.open_scan([(start, end)], limit or UNLIMITED, reverse=reverse), CHUNK_MIN)
 
-        What does not pass the remote filter may be left out, and does not count then.
-        """
-        return scan(self, self._coordinator, start, end, reverse=reverse, limit=limit, remote_filter=remote_filter)
-
-    def scan_spans(
-        self, spans: Sequence[tuple[bytes, bytes]], *, reverse: bool = False, remote_filter: RemoteFilter | None = None
-    ) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of one span after the other, as `scan` gives them; cheaper for many spans."""
-        return scan_spans(self, self._coordinator, spans, reverse=reverse, remote_filter=remote_filter)
+    def scan_spans(self, spans: Sequence[Span], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
+        """Chunks of (key, value) of one span after the other."""
+        return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
 
     def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int, None]:
         """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""

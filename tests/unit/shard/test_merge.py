@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
@@ -30,10 +31,8 @@ from shardforge.shard.description import described, is_sealed
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.shard.files import MemoryFiles
 from shardforge.storage import mvcc
-from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import spans
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.shards import merge as merging
 from shardforge.txn.shards.merge import merge
@@ -242,12 +241,11 @@ async def test_a_scan_that_began_before_a_merge_finds_what_came_with_it(store: S
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
     await store.host.drain()
     reader = store.coordinator.begin(RR, read_only=True)
-    with patch.object(spans, "CHUNK_MAX", 1):
-        chunks = reader.scan_spans([(b"h", MID), (MID, b"i")])
-        found = await anext(chunks)
+    with closing(reader.open_scan([(b"h", MID), (MID, b"i")], reverse=False)) as scan:
+        found = await scan.next(1)
         await _merge_them(store)
         await _put(store, (HIGH, b"3"))
-        found += [pair async for chunk in chunks for pair in chunk]
+        found += await scan.next(9)
     assert found == [(LOW, b"1"), (HIGH, b"2")]
     await reader.rollback()
 
@@ -274,16 +272,16 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
     _on_disk(tmp_path, test)
 
 
-def test_a_slow_reader_of_a_replica_that_is_nowhere_else_is_told_to_retry(tmp_path: Path) -> None:
+def test_a_slow_reader_of_a_replica_that_is_nowhere_else_ends_its_scan(tmp_path: Path) -> None:
     async def test(store: Store) -> None:
         await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))
         reader = store.coordinator.begin(RR, read_only=True)
         chunks = reader.scan(MID, b"i")
-        await anext(chunks)
+        found = await anext(chunks)
         await store.host.drop(ShardId(2))
-        with pytest.raises(EngineClosedError) as caught:
-            [chunk async for chunk in chunks]
-        assert caught.value.sqlstate == "40001"
+        assert len(found + [pair async for chunk in chunks for pair in chunk]) == 500
+        with pytest.raises(ConsensusError, match="shard 2 is closed"):
+            await anext(reader.scan(MID, b"i"))
         await reader.rollback()
 
     _on_disk(tmp_path, test)

@@ -49,6 +49,7 @@ from shardforge.shard.sweep import sweep_step
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Pair
 from shardforge.storage.rocksdb.large_values import is_stub
+from shardforge.storage.version_scan import rows_of
 
 ROWS_BYTES_MAX = 1 << 20
 """A scan's answer is sent once it has so many bytes of rows."""
@@ -224,7 +225,8 @@ def _scanned(replica: Replica, call: ScanSpans, passes: Passes | None) -> Answer
     bytes_left, read_left = ROWS_BYTES_MAX, SIFTED_BYTES_MAX
     rows_left = SIFTED_ROWS_MAX if passes is not None else call.rows_max
     for position, (start, end) in enumerate(call.spans):
-        for row in replica.gaps.scan(replica.engine, start, end, call.timestamp, reverse=call.reverse):
+        for key, value in rows_of(replica.engine, replica.gaps, start, end, call.timestamp, reverse=call.reverse):
+            row = (key, 0, value)  # nobody asks when it was written
             size = len(row[0]) + len(row[2])
             rows_left -= 1
             read_left -= size

@@ -49,7 +49,7 @@ def _parts(store: FollowerStore, start: bytes, end: bytes) -> Iterator[tuple[Fol
 
 def _rows(store: FollowerStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
     for shard, low, high in _parts(store, start, end):
-        for _, _, value in shard.open_scan(low, high, timestamp, reverse=False):
+        for _, value in shard.open_scan(low, high, timestamp, reverse=False):
             yield value
 
 

@@ -23,6 +23,7 @@ from shardforge.sql.execute.spill import SpillFile, SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
+from shardforge.txn.newest import Newest
 
 Row = tuple[Any, ...]
 T = TypeVar("T")
@@ -79,6 +80,7 @@ class ExecContext:
         "deferral",
         "eval",
         "large",
+        "newest",
         "outer",
         "params",
         "row_numbers",
@@ -109,6 +111,8 @@ class ExecContext:
         self.usage: Usage = Usage() if session is None else session.instance.usage
         self.spill: SpillSpace = SpillSpace() if session is None else session.instance.spill
         self.transaction: Transaction | None = None
+        self.newest: Newest | None = None
+        """The view of its statements that run at once, made for the first of them."""
         self.params: Sequence[Any] = ()
         self.outer: dict[ColumnId, Any] = {}
         self.deferral = Deferral()
@@ -186,8 +190,9 @@ class Run:
         "written",
     )
 
-    def __init__(self, context: ExecContext, params: Sequence[Any]) -> None:
-        transaction = context.transaction
+    def __init__(self, context: ExecContext, params: Sequence[Any], view: Transaction | None = None) -> None:
+        """`view`: what it reads by, if not by the session's transaction."""
+        transaction = context.transaction if view is None else view
         assert transaction is not None, "a statement runs in a transaction"
         self.exec = context
         self.eval = context.eval

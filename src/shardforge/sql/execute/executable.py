@@ -1,7 +1,7 @@
 """A plan ready to run, any number of times and by several sessions at once.
 
-`run` collects, `stream` hands out batches as they come; `point` and `one_row` are the ways of statements about one row
-by its primary key, which seldom have to wait. A statement that meets a row changed since its snapshot
+`run` collects, `stream` hands out batches as they come; `short` and `one_row` are the ways of statements about few
+rows, which seldom have to wait. A statement that meets a row changed since its snapshot
 begins again with a new one (see `locking`), before it has handed out anything. Most have written nothing by then; the
 others take back what they have done (`precautions`).
 """
@@ -26,10 +26,9 @@ from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.instead import InsertThroughTriggers
 from shardforge.sql.execute.dml.triggers import BEGUN
-from shardforge.sql.execute.fastpath.fewrows import FewRows, few_rows
+from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import OneRow
-from shardforge.sql.execute.fastpath.point import PointRead, point_read
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.locking import Choices, Restart
 from shardforge.sql.execute.open_query import open_query
@@ -66,21 +65,20 @@ class Executable:
         self._precautions = precautions_for(plan.root)
         self.has_effects = compiler.has_effects()
         """Whether it matters to others how many of its rows are taken."""
-        self.point: PointRead | None = None
-        """The way of a query for one row by its primary key."""
-        self.short: PointRead | FewRows | None = None
-        """The same, or the way of a query for few rows by an index."""
+        self.short: AtOnce | None = None
+        """The way of a query for few rows."""
         self.one_row: OneRow | None = None
         """The way of a change of one row."""
         self.first_lock: FirstLock | None = None
         """The row that a change locks first, where the parameters alone tell."""
         if plan.failure is None:
-            self.point = point_read(plan.root)
-            self.short = self.point or few_rows(plan.root)
             if isinstance(self._root, Change):
                 self.one_row = self._root.one_row
                 self.first_lock = self._root.first_lock
-        simple = self.point is None and not self._precautions.collects and not self.has_effects
+            elif plan.given is None and not self._precautions.collects:
+                self.short = at_once(plan.root, self._root)
+        one_key = self.short is not None and self.short.reads_one_key
+        simple = not one_key and not self._precautions.collects and not self.has_effects
         self._query = plan.query if simple else None
         """The query, if the columnar copy may answer it."""
         self._was_large = False
@@ -217,11 +215,6 @@ class Executable:
             return
         run = self._run(context, params, wanted)
         run.resumes = resumes
-        if self.point is not None:
-            row = await self.point.read(run)
-            if row is not None:
-                yield [row]
-            return
         goal = wanted if wanted > 0 else 1 if wanted == AS_FETCHED else ALL_ROWS
         query = None if context.large is None else self._query
         source = self._batches(run, goal) if query is None else self._large(run, query, goal)
@@ -393,7 +386,7 @@ class Executable:
         measured.plan = self.plan
         measured._root = Compiler(counters.wrap).compile(self.plan.root)
         measured._precautions, measured.has_effects = self._precautions, self.has_effects
-        measured.point, measured.one_row, measured._query = None, None, None
+        measured.short, measured.one_row, measured._query = None, None, None
         async with aclosing(measured.stream(context, params)) as batches:
             async for _ in batches:
                 pass

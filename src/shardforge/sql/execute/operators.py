@@ -227,6 +227,8 @@ class Project(Operator):
         self._acts = waits and acts(tuple(outputs))
         self.has_effects = waits and has_effects(tuple(outputs))
         self._project = project_function(outputs, source.layout)
+        passed = [output.column if isinstance(output, ColumnRef) else None for output in outputs]
+        self._renames = passed == list(source.columns)
         self._passed = {
             column: output.column
             for column, output in zip(columns, outputs, strict=True)
@@ -245,6 +247,8 @@ class Project(Operator):
 
     def open(self, run: Run) -> Cursor:
         source = self._source.open(run)
+        if self._renames:
+            return source
         return _Projected(
             Rationed(source) if self._acts else self.as_needed(source, run), self._project, self._acts, run
         )

@@ -39,6 +39,7 @@ class TableScanOperator(Operator):
         self.has_effects = self.may_wait and has_effects(node.condition)
         self._constant = constant_test(node.condition)
         self._in_any_order = not node.order and node.access.whole and self.access.primary
+        self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
@@ -58,11 +59,9 @@ class TableScanOperator(Operator):
         maker, access = self._maker, self.node.access
         if maker is None:
             return None
-        if rows_wanted is not None and access.merged:
-            if rows_wanted < access.spans:  # each span would be read up to its first row that passes
-                return None
-            rows_wanted = rows_wanted // access.spans + 1  # of each span
-        return RemoteFilter(lambda: maker.make(run), rows_wanted)
+        if rows_wanted is not None and access.merged and rows_wanted < access.spans:
+            return None  # each span would be read up to its first row that passes
+        return RemoteFilter(lambda: maker.make(run))
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
         """The rows that pass the scan's condition."""
@@ -91,19 +90,23 @@ class TableScanOperator(Operator):
         return self
 
     def open(self, run: Run) -> Cursor:
-        return _TableRows(self, run)
+        return _OneRow(self, run) if self._by_row_key else _TableRows(self, run)
+
+    def read_ahead(self, run: Run, goal: int) -> Cursor | None:
+        """The pairs of an execution that begins now, if the operator of its outer row has read them ahead."""
+        ahead: ReadAhead | None = run.ahead
+        if ahead is None or ahead.access is not self.access:
+            return None
+        run.ahead = None
+        return ahead.take(goal)
 
     def open_pairs(self, run: Run, goal: int) -> Cursor | None:
         """The pairs of an execution that begins now with this goal; None: no row can pass."""
         if self._constant is not None and not self._constant((), run):
             return None
-        if run.ahead is not None:
-            ahead: ReadAhead = run.ahead
-            if ahead.access is self.access:
-                run.ahead = None
-                ready = ahead.take(goal)
-                if ready is not None:
-                    return ready
+        ready = self.read_ahead(run, goal)
+        if ready is not None:
+            return ready
         remote_filter = self.remote_filter(run, None if goal >= ALL_ROWS else goal)
         found = pairs(self.access, run, (), remote_filter, fetches=self.fetches)
         writes = run.transaction.writes
@@ -134,6 +137,38 @@ class _TableRows(Cursor):
     def close(self) -> None:
         if self._pairs is not None:
             self._pairs.close()
+
+
+class _OneRow(Cursor):
+    """The row under one primary key. It is the commonest scan, so it goes without the cursors of pairs."""
+
+    def __init__(self, scan: TableScanOperator, run: Run) -> None:
+        self._scan = scan
+        self._run = run
+        self._ended = False
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if self._ended:
+            return None
+        self._ended = True
+        scan, run = self._scan, self._run
+        ready = None if run.ahead is None else scan.read_ahead(run, goal)
+        if ready is not None:
+            return scan.rows(await ready.next(goal) or [], run) or None
+        key = scan.access.key((), run)
+        if key is None:
+            return None
+        value = await run.transaction.get(key)
+        counts = run.exec.usage.of(scan.access.used)
+        counts.scans += 1
+        if value is None:
+            return None
+        counts.rows_read += 1
+        run.see(1)
+        return scan.rows([(key, value)], run) or None
+
+    def close(self) -> None:
+        """It holds nothing."""
 
 
 class Correlated:

@@ -1,24 +1,12 @@
-"""Scans at the leader, a page at a time."""
+"""The batches of a statement at a gateway, which may have to run at the leader until its first rows are there."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import cast
 
-from shardforge.sql.remote.messages import PAGE_DECODER, More, Page, Scan
 from shardforge.sql.session.outcome import Row
-from shardforge.txn.reads import Chunk
-
-
-async def pages(ask: Callable[..., Awaitable[Page]], scan: Scan) -> AsyncGenerator[Chunk, None]:
-    """The rows of a scan. The leader has the transaction's writes first, and its answers have them in."""
-    page = await ask(scan, PAGE_DECODER, written=True)
-    while page.rows:
-        yield page.rows
-        if not page.more:
-            return
-        page = await ask(More(page.more), PAGE_DECODER)
 
 
 async def begun(batches: AsyncIterator[list[Row]]) -> AsyncIterator[list[Row]]:

@@ -7,7 +7,7 @@ writes in it, at a statement that runs there, and at the commit. They stay here 
 from __future__ import annotations
 
 from asyncio import CancelledError, Future, get_running_loop
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final, Protocol, cast
@@ -36,13 +36,13 @@ from shardforge.sql.remote.messages import (
     Rollback,
     Step,
 )
-from shardforge.sql.remote.scans import pages
+from shardforge.sql.remote.paged_scan import PagedScan
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Coordinator, Isolation, Locked, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.reads import Chunk
 from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.scan import UNLIMITED, Scan
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.standby import FixedOracle, NoGarbage, NoLease
 from shardforge.txn.writes import WriteBuffer, WriteMemory
@@ -166,11 +166,9 @@ class RemoteCoordinator(Coordinator):
         """Nothing is known without asking."""
         return None
 
-    def newest_span_now(
-        self, start: bytes, end: bytes, limit: int, *, reverse: bool
-    ) -> list[tuple[bytes, bytes]] | None:
-        """Nothing is known without asking."""
-        return None
+    def newest_timestamp(self) -> Timestamp:
+        """0: nothing is known without asking."""
+        return Timestamp(0)
 
     async def read_latest(self, key: bytes) -> bytes | None:
         """The newest committed value. Raises LeaderNeededError when the statement is bound to an older catalog."""
@@ -362,29 +360,16 @@ class RemoteTransaction(Transaction):
         values = self.writes.values
         return (0, values[key]) if key in values else None
 
-    def newest_span_now(
-        self, start: bytes, end: bytes, limit: int, *, reverse: bool
-    ) -> list[tuple[bytes, bytes]] | None:
-        """The leader has to be asked."""
-        return None
-
-    def scan(
+    def open_scan(
         self,
-        start: bytes,
-        end: bytes,
+        spans: list[tuple[bytes, bytes]],
+        most: int = UNLIMITED,
         *,
-        reverse: bool = False,
-        limit: int | None = None,
+        reverse: bool,
         remote_filter: RemoteFilter | None = None,
-    ) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
-        return pages(self._ask, messages.Scan(((start, end),), reverse, limit))
-
-    def scan_spans(
-        self, spans: Sequence[tuple[bytes, bytes]], *, reverse: bool = False, remote_filter: RemoteFilter | None = None
-    ) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of one span after the other."""
-        return pages(self._ask, messages.Scan(spans, reverse))
+    ) -> Scan:
+        """A scan of the spans at the leader."""
+        return PagedScan(self._ask, spans, most, reverse)
 
     # ---- locks and writes ------------------------------------------------------------------------
 

@@ -262,7 +262,7 @@ class Session(SessionState):
         if prepared.constants is not None:
             params = prepared.constants
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            return selected(prepared.columns, short.rows_now(self.coordinator, self.context_for(prepared), params))
+            return selected(prepared.columns, short.rows_now(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
 
     def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | None:
@@ -316,8 +316,9 @@ class Session(SessionState):
         if prepared.constants is not None:
             params = prepared.constants
         context = self.context_for(prepared)
-        if executable.point is not None and self.past is None and self._reads_newest():
-            rows = await executable.point.read_latest(context, params)
+        short = executable.short
+        if short is not None and short.reads_one_key and self.past is None and self._reads_newest():
+            rows = await short.read_latest(context, params)
             return Outcome("SELECT", prepared.columns, rows=rows)
         past = self.past
         if past is not None:

@@ -59,6 +59,7 @@ from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END, PieceFile
 from shardforge.storage.rocksdb.sizes import FileSizes
 from shardforge.storage.rocksdb.snapshot import CHUNK_MAX, RocksSnapshot, backwards, forwards, in_batches, some
 from shardforge.storage.rocksdb.sparse import SparseScans
+from shardforge.storage.rocksdb.walk import RocksWalk
 from shardforge.storage.space import file_size, measure
 from shardforge.storage.sst.writer import link_file, link_table
 
@@ -132,7 +133,7 @@ class RocksEngine:
         self._brief = rocksdict.ReadOptions()
         self._brief.set_max_skippable_internal_keys(_REMOVED_MAX)
         self._cursors: list[Any] = []
-        """Iterators over the present state for `first`, which takes one and puts it back. A write leaves the list to
+        """Iterators over the present state for `first` and `walk`, which put them back. A write leaves the list to
         whoever has it and begins another: so one of an older state never comes back, whatever thread has it."""
         self._cleared = 0
         """How many spans were removed, and how many of them before the last flush began."""
@@ -184,14 +185,11 @@ class RocksEngine:
         if self._cleared != self._flushed:
             return self._first_until(start, end)
         cursors = self._cursors
-        try:
-            cursor = cursors.pop()
-        except IndexError:
-            cursor = self.iterator(self._brief)
+        cursor = self._brief_cursor(cursors)
         cursor.seek(start)
         found = None
-        if cursor.valid():
-            key: bytes = cursor.key()
+        key: bytes | None = cursor.key()
+        if key is not None:
             if key < end:
                 found = (key, cursor.value())
         else:
@@ -201,6 +199,12 @@ class RocksEngine:
                 return self._first_until(start, end)
         cursors.append(cursor)
         return found
+
+    def _brief_cursor(self, kept: list[Any]) -> Any:
+        try:
+            return kept.pop()
+        except IndexError:
+            return self.iterator(self._brief)
 
     def _first_until(self, start: bytes, end: bytes) -> Pair | None:
         cursor = self.iterator(until(end))
@@ -252,12 +256,6 @@ class RocksEngine:
 
     def _may_have_stubs(self, start: bytes, end: bytes) -> bool:
         return bool(self._large) or (start < PIECES_END and end > PIECES)
-
-    def scan_in_turns(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """Like `scan`, but yields while a large value is read."""
-        return (self.snapshot().scan if self._may_have_stubs(start, end) else self.scan_stubs)(
-            start, end, reverse=reverse
-        )
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """Like `scan`, but with the stubs of large values."""
@@ -467,9 +465,13 @@ class RocksEngine:
         pieces = self._pieces.reader  # before the state: no file of that is removed from now on
         return RocksSnapshot(self.iterator(), self, self._database, pieces, yields=yields)
 
-    def pinned(self, *, yields: bool = False) -> RocksSnapshot:
+    def walk(self, end: bytes, *, thorough: bool = False) -> RocksWalk:
         """See `Engine`."""
-        return self.snapshot(yields=yields)
+        kept = self._cursors
+        if thorough or self._cleared != self._flushed:
+            bound = None if self._large else end  # the pieces of large values lie behind every span
+            return RocksWalk(self, self.iterator(until(end) if bound else None), kept, bound, False)
+        return RocksWalk(self, self._brief_cursor(kept), kept, None, True)
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""

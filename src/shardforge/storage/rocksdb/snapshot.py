@@ -123,10 +123,6 @@ class RocksSnapshot:
         found = self._engine.pair_below(cursor, end, self._database)
         return found if found is None or not is_stub(found[1]) else self._whole([found])[0]
 
-    def pinned(self) -> RocksSnapshot:
-        """The snapshot itself, as its state never changes."""
-        return self
-
     def _whole(self, pairs: list[Pair]) -> list[Pair]:
         """The pairs with large values in place of their stubs."""
         assert self._pieces is not None, "it is open"

@@ -53,7 +53,7 @@ async def outcome(session: Session, text: str, params: list[int], *, at_once: bo
         prepared = session.prepare(text, [23] * len(params))
         assert prepared is not None
         if not at_once and prepared.executable is not None:
-            prepared.executable.point = prepared.executable.one_row = None
+            prepared.executable.short = prepared.executable.one_row = None
         result = await session.fetch_all(await session.run(prepared, params))
         await session.finish_implicit()
     except DatabaseError as error:

@@ -246,11 +246,7 @@ def test_a_remote_filter_is_made_once_and_only_if_it_is_asked_for() -> None:
         made.append(b"x")
         return b"x"
 
-    remote_filter = RemoteFilter(make, 10)
+    remote_filter = RemoteFilter(make)
     assert not made
-    assert remote_filter.first_page(64) == 10
-    assert remote_filter.first_page(4) == 4
-    assert remote_filter.data == b"x"
+    assert remote_filter.data == remote_filter.data == b"x"
     assert made == [b"x"]
-    assert RemoteFilter(lambda: b"", 10).first_page(64) == 64, "what is wanted is not all that comes"
-    assert RemoteFilter(lambda: b"x").first_page(64) == 64

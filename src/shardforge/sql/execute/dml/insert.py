@@ -23,7 +23,7 @@ from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
-from shardforge.sql.execute.fastpath.point import Parameters
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.operators import ValuesScan
 from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import acts, may_wait

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from shardforge.sql.execute.context import ExecContext
-from shardforge.sql.execute.fastpath.point import Parameters
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 

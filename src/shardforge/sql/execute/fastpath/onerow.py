@@ -21,7 +21,7 @@ from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
-from shardforge.sql.execute.fastpath.point import Parameters
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.usage import Counts
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy

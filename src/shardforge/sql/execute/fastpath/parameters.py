@@ -1,0 +1,19 @@
+"""The evaluation context of a statement that runs without operators."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from shardforge.sql.execute.context import ExecContext
+
+
+class Parameters:
+    """The evaluation context for the expressions of a statement about one row."""
+
+    __slots__ = ("eval", "outer", "params")
+
+    def __init__(self, context: ExecContext, params: Sequence[Any]) -> None:
+        self.eval = context.eval
+        self.params = params
+        self.outer: dict[Any, Any] = {}

@@ -1,0 +1,60 @@
+"""An iterator over RocksDB's state at one moment, as a `Walk`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from shardforge.storage.rocksdb.engine import RocksEngine
+
+
+class RocksWalk:
+    """See `Walk`."""
+
+    def __init__(self, engine: RocksEngine, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
+        """`kept`: the engine's iterators over this state. A `brief` cursor is one of them, and goes back there."""
+        self.key: Any = cursor.key
+        self.value: Any = cursor.value
+        self.next: Any = cursor.next
+        self.previous: Any = cursor.prev
+        self.bound = bound
+        """rocksdict only borrows these bytes, so they have to live as long as the cursor."""
+        self._engine = engine
+        self._database: Any = engine._database
+        self._pieces = engine._pieces.reader
+        self._cursor = cursor
+        self._kept = kept
+        self._brief = brief
+
+    def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
+        """See `Walk`."""
+        if not reverse:
+            self._cursor.seek(start)
+            return
+        self._cursor.seek_for_prev(end)
+        if self.key() == end:
+            self.previous()
+
+    def gave_up(self) -> bool:
+        """See `Walk`."""
+        if not self._brief:
+            self._engine.check(self._cursor, self._database)
+            return False
+        try:
+            self._cursor.status()
+        except Exception:  # noqa: BLE001 - it gave up, or a thorough one will say what is wrong
+            return True
+        return False
+
+    def whole(self, key: bytes, stub: bytes) -> bytes:
+        """See `Walk`."""
+        return self._engine.whole(self._cursor, [(key, stub)], self._database, self._pieces, yields=True)[0][1]
+
+    def is_current(self) -> bool:
+        """See `Walk`."""
+        return self._kept is self._engine._cursors
+
+    def close(self) -> None:
+        """See `Walk`."""
+        if self._brief:
+            self._kept.append(self._cursor)

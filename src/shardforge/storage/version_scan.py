@@ -1,0 +1,242 @@
+"""The rows of a span that a reader sees, a list at a time, from an iterator over the engine's versions (`mvcc`). PURE.
+
+It seeks past the versions of a row that its reader does not need, and jumps over deleted rows by the shard's `Gaps`.
+Each read begins with a seek, so many scans may take turns on one iterator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.scheduler.yielding import unbroken, yield_point
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Pair, Walk
+from shardforge.storage.gaps import Gaps
+from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
+
+STEPS: Final = 8
+"""Where so many pairs in a row are of no use, a seek is quicker than more steps."""
+PASSED_MIN: Final = 32
+"""Fewer versions between two rows make no gap that is worth a note."""
+LOOKED_MAX: Final = 1024
+"""A read ends with the key that brings the versions it has looked at to this number: less than a millisecond."""
+_AFTER_OLDEST: Final = b"\xff" * 9
+
+
+class VersionScan:
+    """A scan at one timestamp. `start` and `end` bound what it has not read yet."""
+
+    def __init__(self, timestamp: int, reverse: bool) -> None:
+        self._timestamp = timestamp
+        self._seen = mvcc.newest_suffix(timestamp)
+        self._reverse = reverse
+        self.start = b""
+        self.end = b""
+        self.stuck = False
+        """Whether a walk has given up here. Only a thorough one gets on."""
+        self.looked = 0
+        """The versions that it has looked at, and the bytes that it has found, since its user set these to zero."""
+        self.size = 0
+        self._jumped = False
+
+    def aim(self, start: bytes, end: bytes) -> None:
+        """Go on with a span."""
+        self.start, self.end = start, end
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it has read as much as it should before others run."""
+        return self.looked >= LOOKED_MAX or self.size > mvcc.PORTION_BYTES
+
+    def read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
+        """The next rows: `count` of them, unless it ends, `is_due` or is `stuck` before. Raises: StorageError."""
+        found: list[Pair] = []
+        while True:
+            if self._reverse:
+                end = gaps.before(self.end, self._timestamp)
+                self._jumped, self.end = end is not self.end, max(end, self.start)
+            else:
+                start = gaps.after(self.start, self._timestamp)
+                self._jumped, self.start = start is not self.start, min(start, self.end)
+            passed, self.stuck = PASSED_MIN if self.stuck else 0, False
+            if self.start < self.end:
+                if self._reverse:
+                    self._backwards(walk, gaps, found, count, passed)
+                else:
+                    self._forwards(walk, gaps, found, count, passed)
+            if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
+                return found
+
+    def _note(self, walk: Walk, gaps: Gaps, start: bytes, end: bytes) -> None:
+        if walk.is_current():
+            gaps.note(start, end, self._timestamp)
+
+    def _forwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
+        """Read up to the next gap at most. `passed` counts the versions since the last key that is no part of a gap."""
+        start, end, seen = self.start, self.end, self._seen
+        low, high = mvcc.history_span(start, end)
+        walk.seek(low, high, False)
+        key_here, value_here, step = walk.key, walk.value, walk.next
+        decided = alive = b""
+        repeats, begun = 0, False
+        while True:
+            self.looked += 1
+            here: bytes | None = key_here()
+            if here is None and walk.gave_up():
+                reached = max(decided + b"\x00", start)
+                edge = alive + b"\x00" if alive else start
+                self.stuck = gaps.after(reached, self._timestamp) is reached
+                if not self.stuck and (passed >= PASSED_MIN or (self._jumped and not alive)):
+                    self._note(walk, gaps, edge, reached)
+                self.start = edge if self.stuck and decided >= alive else reached
+                return
+            key = end if here is None or here >= high else here[1:-8]
+            if here is None or key >= end:
+                if passed >= PASSED_MIN:
+                    self._note(walk, gaps, alive + b"\x00" if alive else start, end)
+                self.start = end
+                return
+            if not begun:  # the versions of a key come behind the bound that is just after the key
+                begun = key >= start
+                if not begun:
+                    decided = key
+            if key == decided or here[-8:] < seen:
+                if key != decided and key != alive:
+                    if passed >= PASSED_MIN:
+                        self._note(walk, gaps, alive + b"\x00" if alive else start, key)
+                    alive, passed = key, 0
+                repeats += 1
+                if repeats > STEPS:
+                    walk.seek(b"v" + key + (_AFTER_OLDEST if key == decided else seen), high, False)
+                    repeats = 0
+                elif self.looked < LOOKED_MAX or not begun or decided < start:
+                    step()
+                else:
+                    self.start = decided + b"\x00"
+                    return
+                continue
+            decided, repeats = key, 0
+            if here[-1] & 1:  # complemented: an even byte is a tombstone's
+                if passed >= PASSED_MIN:
+                    self._note(walk, gaps, alive + b"\x00" if alive else start, key)
+                alive, passed = key, 0
+                if self._add(walk, found, key, here, value_here()) or len(found) >= count or self.is_due:
+                    self.start = key + b"\x00"
+                    return
+            elif key != alive:
+                passed += 1
+                in_gap = passed % STEPS == 1 and gaps.after(key, self._timestamp) is not key
+                if in_gap or self.looked >= LOOKED_MAX:
+                    self.start = key + b"\x00"
+                    if passed >= PASSED_MIN or (self._jumped and not alive):
+                        self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
+                    return
+            step()
+
+    def _add(self, walk: Walk, found: list[Pair], key: bytes, engine_key: bytes, value: bytes) -> bool:
+        """Add a row; whether it was a large one, for which the walk has left its place."""
+        large = len(value) == STUB_BYTES and is_stub(value)
+        if large:
+            value = walk.whole(engine_key, value)
+        found.append((key, value))
+        self.size += len(value)
+        return large
+
+    def _backwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
+        """As `_forwards`. The versions of a key come oldest first, so a key is decided when the next one comes."""
+        start, end, seen = self.start, self.end, self._seen
+        low, high = mvcc.history_span(start, end)
+        walk.seek(low, high, True)
+        key_here, value_here, step = walk.key, walk.value, walk.previous
+        edge, current, version = end, b"", b""
+        value: bytes | None = None
+        repeats, has_newer = 0, False
+        while True:
+            self.looked += 1
+            here: bytes | None = key_here()
+            if here is None and walk.gave_up():
+                # Newer versions of the key at hand may lie behind the removed keys. A seek tells, if a gap follows.
+                in_gap = bool(current) and current < end and gaps.before(current, self._timestamp) is not current
+                self.stuck = not in_gap or not self._decide(walk, found, current)
+                return
+            key = b"" if here is None or here < low else here[1:-8]
+            if key != current and current and current < end:
+                self.end = current
+                if value is None and not has_newer:
+                    passed += 1
+                    in_gap = passed % STEPS == 1 and gaps.before(current, self._timestamp) is not current
+                    if in_gap or self.looked >= LOOKED_MAX:
+                        if passed >= PASSED_MIN or (self._jumped and edge is end):
+                            self._note(walk, gaps, current, edge)
+                        return
+                else:
+                    if passed >= PASSED_MIN:
+                        self._note(walk, gaps, current + b"\x00", edge)
+                    edge, passed = current, 0
+                    large = value is not None and self._add(walk, found, current, version, value)
+                    if large or len(found) >= count or self.is_due:
+                        return
+            if here is None or not key or key < start:
+                if passed >= PASSED_MIN:
+                    self._note(walk, gaps, start, edge)
+                self.end = start
+                return
+            if key != current:
+                current, value, repeats, has_newer = key, None, 0, False
+            repeats += 1
+            if repeats > STEPS:
+                if key >= end:
+                    walk.seek(low, b"v" + key, True)
+                    continue
+                count_before = len(found)
+                self.stuck = not self._decide(walk, found, key)
+                if not self.stuck and len(found) == count_before and self._is_dead(walk, key):
+                    self._note(walk, gaps, key, edge)
+                elif passed >= PASSED_MIN:
+                    self._note(walk, gaps, key + b"\x00", edge)
+                return
+            if here[-8:] < seen:
+                has_newer = True
+            else:
+                version, value = here, value_here() if here[-1] & 1 else None
+            step()
+
+    def _decide(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
+        """Going backwards, be done with a key by a seek for its version. False: the walk has given up."""
+        prefix = b"v" + key
+        walk.seek(prefix + self._seen, prefix + _AFTER_OLDEST, False)
+        here: bytes | None = walk.key()
+        if here is None and walk.gave_up():
+            return False
+        if here is not None and here[:-8] == prefix and here[-1] & 1:
+            self._add(walk, found, key, here, walk.value())
+        self.end = key
+        return True
+
+    def _is_dead(self, walk: Walk, key: bytes) -> bool:
+        """Whether the newest version of a key is a tombstone that this reader sees."""
+        prefix = b"v" + key
+        walk.seek(prefix, prefix + _AFTER_OLDEST, False)
+        here: bytes | None = walk.key()
+        return here is not None and here[:-8] == prefix and here[-8:] >= self._seen and not here[-1] & 1
+
+
+def rows_of(
+    engine: Engine, gaps: Gaps, start: bytes, end: bytes, timestamp: int, *, reverse: bool = False
+) -> Iterator[Pair]:
+    """The rows of a span one by one, in the state at this call. Others may run only while it passes many versions."""
+    scan = VersionScan(timestamp, reverse)
+    scan.aim(start, end)
+    return _rows(scan, engine.walk(mvcc.history_span(start, end)[1], thorough=True), gaps)
+
+
+def _rows(scan: VersionScan, walk: Walk, gaps: Gaps) -> Iterator[Pair]:
+    count = 1
+    while scan.start < scan.end:
+        scan.looked = scan.size = 0
+        found: list[Pair] = unbroken(scan.read, walk, gaps, count)
+        yield from found
+        if scan.looked >= LOOKED_MAX:
+            yield_point()
+        count = min(4 * count, LOOKED_MAX)

@@ -1,0 +1,80 @@
+"""A transaction's scans as asynchronous iterators of chunks, and the count of a span's rows by its keys."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, closing, suppress
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_now
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.version_scan import STEPS
+from shardforge.txn.participant import Participant
+from shardforge.txn.reads import CHUNK_MAX, Chunk
+from shardforge.txn.scan import Scan
+
+if TYPE_CHECKING:
+    from shardforge.txn.coordinator import Coordinator
+    from shardforge.txn.transaction import Transaction
+
+KEYS_A_TURN = 1024
+"""Keys that are counted before others run."""
+
+
+async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk, None]:
+    """The chunks of a scan, which grow from about `size` rows on."""
+    with closing(scan):
+        while (chunk := await scan.next(size)) is not None:
+            yield chunk
+            size = min(4 * size, CHUNK_MAX)
+
+
+async def count_spans(
+    transaction: Transaction, coordinator: Coordinator, spans: Sequence[tuple[bytes, bytes]]
+) -> AsyncGenerator[int, None]:
+    """How many rows there are in the spans, portion by portion. Their bounds are prefixes of keys.
+
+    Of shards that are led here, only keys are read.
+    """
+    timestamp = await transaction.read_timestamp()
+    coordinator.snapshots.pin(timestamp)
+    try:
+        for start, end in spans:
+            written = transaction.writes.touches(start, end)
+            parts = coordinator.router.shards_of(start, end)
+            participant, alone = parts[0][0], transaction.reads is None and transaction.streamed is None
+            if (
+                alone
+                and len(parts) == 1
+                and participant.local
+                and participant.term
+                and not participant.pending.commits
+                and not written
+            ):
+                with suppress(DamageError):  # `scan` knows what to do
+                    counted = await _count_keys(participant, start, end, timestamp)
+                    if counted is not None:
+                        yield counted
+                        continue
+            async with aclosing(transaction.scan_spans([(start, end)])) as chunks:
+                async for chunk in chunks:
+                    yield len(chunk)
+    finally:
+        coordinator.snapshots.unpin(timestamp)
+
+
+async def _count_keys(participant: Participant, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
+    """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
+    # What is marked from now on draws a timestamp above this reader's.
+    engine_keys = participant.open_keys(*mvcc.versions_of(start, end), timestamp)
+    total, looked, last = 0, 0, b""
+    while keys := list(islice(engine_keys, KEYS_A_TURN)):
+        count, last = mvcc.count_seen(keys, timestamp, last)
+        total, looked = total + count, looked + len(keys)
+        if looked > 4 * STEPS * total and len(keys) > STEPS and mvcc.key_of(keys[-STEPS]) == mvcc.key_of(keys[-1]):
+            return None
+        await yield_now()
+    return total

@@ -1,0 +1,74 @@
+"""Reads of the newest committed rows, for a statement amid which nobody else runs. No snapshot is drawn for it.
+
+Its snapshot is the moment in which it runs. Whatever is not known in that moment raises DeclinedError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.rows import Isolation
+from shardforge.txn.scan import UNLIMITED, Scan, Span
+from shardforge.txn.transaction import Transaction
+
+
+class Newest(Transaction):
+    """The view of such statements of one session. It holds nothing, so nobody need end it."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+        self._within: Transaction | None = None
+        self._no_writes = self.writes
+
+    def enter(self, transaction: Transaction | None) -> None:
+        """Read within a transaction from now on, and see its writes; None: outside any."""
+        self._within = transaction
+        self.writes = self._no_writes if transaction is None else transaction.writes
+
+    def _value(self, key: bytes) -> bytes | None:
+        within = self._within
+        entry = self._coordinator.newest_now(key) if within is None else within.newest_now(key)
+        if entry is None:
+            raise DeclinedError
+        return entry[1]
+
+    async def read_timestamp(self) -> Timestamp:
+        """Decline: whoever asks for it may wait afterwards."""
+        raise DeclinedError
+
+    async def get(self, key: bytes) -> bytes | None:
+        """The value of `key`."""
+        return self._value(key)
+
+    async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The values of `keys`, in their order."""
+        found: list[bytes | None] = []
+        for key in keys:
+            if len(found) % ROWS == ROWS - 1:
+                yield_point()
+            found.append(self._value(key))
+        return found
+
+    def open_scan(
+        self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
+    ) -> Scan:
+        """A scan at the last timestamp that was given. No version is newer, and a commit under way declines it."""
+        self.snapshot = self._coordinator.newest_timestamp()
+        if not self.snapshot or not (self._within is None or self._within.sees_newest):
+            raise DeclinedError
+        return super().open_scan(spans, most, reverse=reverse)
+
+
+class Latest(Transaction):
+    """The view of a statement that reads one key outside a transaction. It needs no snapshot, even if it waits."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+
+    async def get(self, key: bytes) -> bytes | None:
+        """The newest committed value."""
+        return await self._coordinator.read_latest(key)

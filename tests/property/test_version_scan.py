@@ -1,0 +1,146 @@
+"""Scans that seek and jump over gaps give what a step over every version gives, whatever is written meanwhile."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shardforge.storage import mvcc, version_scan
+from shardforge.storage.engine import Engine, Pair, Walk
+from shardforge.storage.gaps import Gaps
+from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.version_scan import VersionScan
+
+
+@pytest.fixture(params=["memory", "rocksdb"])
+def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
+    made = MemoryEngine() if request.param == "memory" else RocksEngine(tmp_path, SharedMemory(8 << 20, 8 << 20))
+    yield made
+    made.close()
+
+
+class Shard:
+    """An engine and its gaps, under the keys that begin with one number."""
+
+    def __init__(self, engine: Engine, number: int = 0) -> None:
+        self.engine, self.gaps, self.prefix = engine, Gaps(), b"h" + number.to_bytes(2)
+        self.now = self.horizon = self.looked = self.thorough = 0
+
+    def key(self, number: int) -> bytes:
+        return self.prefix + number.to_bytes(2)
+
+    def write(self, numbers: list[int] | range, value: bytes | None) -> None:
+        self.now += 1
+        versions = [(self.key(number), self.now, value) for number in numbers]
+        self.engine.write([mvcc.put_version(*version) for version in versions])
+        self.gaps.wrote(versions)
+
+    def collect(self, horizon: int) -> None:
+        self.horizon = horizon
+        found = mvcc.garbage(self.engine, self.key(0), self.key(65_535), horizon, 1 << 30)
+        self.engine.write([(key, None) for key in found.keys])
+
+    def scan(
+        self, start: bytes, end: bytes, at: int, count: int, *, reverse: bool, walk: Walk | None = None
+    ) -> list[Pair]:
+        scan, found = VersionScan(at, reverse), []
+        scan.aim(start, end)
+        high = mvcc.history_span(start, end)[1]
+        walk = walk or self.engine.walk(high)
+        while len(found) < count and scan.start < scan.end:
+            found += scan.read(walk, self.gaps, min(count - len(found), 3))
+            self.looked += scan.looked
+            scan.looked = 0
+            if scan.stuck:
+                self.thorough += 1
+                walk = self.engine.walk(high, thorough=True)
+        return found
+
+
+def play(engine: Engine, seed: int) -> int:
+    """Writes, collections and scans in any order; how many gaps were left."""
+    choice, shard = random.Random(seed), Shard(engine, seed)
+    walks: list[tuple[Walk, int]] = []
+    for _ in range(150):
+        step, first = choice.random(), choice.randrange(200, 320)
+        if step < 0.25:
+            shard.write(range(first, first + choice.randrange(1, 80)), None if step < 0.18 else b"%d" % shard.now)
+        elif step < 0.3:
+            for _ in range(choice.randrange(1, 25)):
+                shard.write([first], choice.choice([None, b"%d" % shard.now]))
+        elif step < 0.33:
+            shard.collect(choice.randint(shard.horizon, shard.now))
+        elif step < 0.4:
+            walks.append((engine.walk(b"w"), shard.now))
+        else:
+            walk, at = walks.pop() if walks and step < 0.5 else (None, shard.now)
+            at = max(choice.randint(0, at) if step > 0.85 else at, shard.horizon)
+            if at > shard.now or (walk is not None and at == shard.horizon):
+                continue
+            edges = [
+                shard.key(choice.choice([0, 256, 500, first + 30 * n])) + choice.choice([b"", b"\x00"]) for n in (0, 1)
+            ]
+            start, end = sorted(edges)
+            reverse, count = choice.random() < 0.5, choice.choice([1, 4, 1000])
+            expected = [(key, value) for key, _, value in mvcc.scan(engine, start, end, at)][:: -1 if reverse else 1]
+            assert shard.scan(start, end, at, count, reverse=reverse, walk=walk) == expected[:count], f"seed {seed}"
+    return len(shard.gaps._gaps)
+
+
+def test_readers_see_the_same_with_gaps_and_seeks(engine: Engine) -> None:
+    assert sum(play(engine, seed) for seed in range(12)) > 12
+
+
+@pytest.mark.interpreted
+def test_readers_see_the_same_when_reads_are_short_and_every_gap_is_noted(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(version_scan, "PASSED_MIN", 1)
+    monkeypatch.setattr(version_scan, "LOOKED_MAX", 5)
+    assert sum(play(engine, seed) for seed in range(8)) > 8
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("broken", ["wrote", "past"])
+def test_gaps_that_are_wrong_are_noticed(broken: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    note = Gaps.note
+    if broken == "wrote":
+        monkeypatch.setattr(Gaps, "wrote", lambda _gaps, _versions: None)
+    else:
+        monkeypatch.setattr(Gaps, "note", lambda gaps, start, end, _: note(gaps, start, end, 0))
+    with pytest.raises(AssertionError):
+        sum(play(MemoryEngine(), seed) for seed in range(12))
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("stuck_jobs", [0, 2])
+def test_the_next_job_costs_the_same_however_many_are_finished(engine: Engine, reverse: bool, stuck_jobs: int) -> None:
+    """Also behind jobs that stay at the head, and after the collection of the finished ones."""
+    shard, jobs = Shard(engine), list(range(1, 1000))[:: -1 if reverse else 1]
+    shard.write(jobs, b"job")
+    costs = []
+    for done, job in enumerate(jobs[stuck_jobs:900]):
+        shard.looked = 0
+        found = shard.scan(shard.key(0), shard.key(2000), shard.now, stuck_jobs + 1, reverse=reverse)
+        assert found[-1][0] == shard.key(job)
+        costs.append(shard.looked)
+        shard.write([job], None)
+        if done % 200 == 199:
+            shard.collect(shard.now - 100)
+    assert max(costs) < 100
+    assert shard.thorough < 5
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_old_versions_of_a_row_are_not_stepped_over(engine: Engine, reverse: bool) -> None:
+    shard = Shard(engine)
+    for _ in range(400):
+        shard.write([1, 2], b"%d" % (shard.now + 1))
+    found = shard.scan(shard.key(0), shard.key(9), 200, 9, reverse=reverse)
+    assert sorted(found) == [(shard.key(1), b"200"), (shard.key(2), b"200")]
+    assert shard.looked < 60
