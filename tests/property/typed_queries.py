@@ -23,7 +23,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 
-CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=0))
+CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=0, wait_ms=60_000))
 ROWS = 150
 FEW = 12
 """So many of them are enough for single expressions."""

@@ -305,6 +305,12 @@ class ColumnsConfig:
         "an integer from 0 to 2147483647",
         "A query that reads more rows than this goes on with columns, where it can.",
     )
+    wait_ms: int = key(
+        0,
+        values.integer(0, 86_400_000),
+        "an integer from 0 to 86400000",
+        "How long such a query waits for tables that are not copied yet, even if rows would answer sooner.",
+    )
     memory: int = key(
         0,
         values.size_or_none(64 * MIB),

@@ -22,6 +22,7 @@ from shardforge.shard.host import Host
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
 from shardforge.sql.session.claims import Claims
@@ -34,13 +35,12 @@ from shardforge.txn.standby import StandbyStore
 from shardforge.txn.store import NeighboursOf, Store, store_of
 
 
-def _columnar(
-    catalog: CatalogStore, config: Config, clock: Clock, blocking: Blocking, telemetry: Telemetry, spill: SpillSpace
-) -> ColumnarQueries:
-    """The service that answers large queries. Nothing is loaded or copied before there is one."""
+def _columnar(instance: Instance, workers: Workers, blocking: Blocking) -> ColumnarQueries:
+    """The service that answers large queries. Nothing is loaded or copied before there is a large table."""
+    catalog, clock, spill = instance.catalog, instance.clock, instance.spill
     directory = None if spill.directory is None else spill.directory / "columns"
-    copy = ColumnarCopy(catalog, blocking, clock, config.columns, directory, spill)
-    return ColumnarQueries(copy, telemetry)
+    copy = ColumnarCopy(catalog, workers, blocking, clock, instance.config.columns, directory, spill)
+    return ColumnarQueries(copy, Keeper(copy, catalog, workers, instance.usage, clock), instance.telemetry)
 
 
 class ServingTerm:
@@ -97,6 +97,7 @@ class ServingTerm:
         in_memory = config.storage.engine == "memory"
         directory = None if in_memory else Path(config.cluster.data_directory)
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
+        workers = Workers(blocking, None if directory is None else directory / "bulk", store.host.has_older_nodes)
         instance = Instance(
             config=config,
             store=store,
@@ -111,11 +112,10 @@ class ServingTerm:
             next_process_id=1 + catalog.term % (FOLLOWER_PROCESS_IDS // 2),
             claims=claims,
             spill=spill,
-            columnar=_columnar(catalog, config, clock, blocking, telemetry, spill) if config.columns.enabled else None,
-            workers=Workers(
-                blocking, None if spill.directory is None else spill.directory / "bulk", store.host.has_older_nodes
-            ),
+            workers=workers,
         )
+        if config.columns.enabled:
+            instance.columnar = _columnar(instance, workers, blocking)
         return cls(store, instance, catalog.purge_forever(clock))
 
     @classmethod

@@ -293,6 +293,10 @@ class Net(NamedTuple):
     new: list[bytes]
 
 
+class UnknownChangesError(Exception):
+    """Only a look at all versions can tell what has changed."""
+
+
 class NetChanges:
     """Changes of the spans for somebody who has their state at `since`. Close it: it keeps versions.
 
@@ -319,14 +323,24 @@ class NetChanges:
         self._feed.close()
         self._coordinator.snapshots.unpin(self.since)
 
-    async def up_to(self, until: Timestamp) -> Net:
-        """The changes up to a timestamp that was given before, or up to a later one that a failed question named."""
+    @property
+    def backlog(self) -> int | None:
+        """About how many keys have changed; None: only a look at all versions can tell."""
+        return None if self._feed._scan_due else len(self._keys) + len(self._feed._hints)
+
+    async def up_to(self, until: Timestamp, *, scans: bool = True) -> Net:
+        """The changes up to a timestamp that was given before, or up to a later one that a failed question named.
+
+        Without `scans` it raises UnknownChangesError instead of looking at all versions.
+        """
         feed, router = self._feed, self._coordinator.router
         while feed.position < until:
             resolved = min(await feed.resolve(), until)
             if resolved <= feed.position:
                 await feed.wait(COALESCE_SECONDS)  # a commit draws its timestamp at this moment
                 continue
+            if feed._scan_due and not scans:
+                raise UnknownChangesError
             places, reached = await feed._places(resolved)
             try:
                 await run_preemptible(self._note, places)

@@ -53,11 +53,13 @@ DOORS = {
     "bcrypt": {"sql/functions/contrib/pgcrypto.py"},
     "duckdb": {
         "sql/columnar/copy.py",
+        "sql/columnar/database.py",
         "sql/columnar/overlays.py",
         "sql/columnar/queries.py",
         "sql/columnar/table_copy.py",
     },
     "numpy": {
+        "sql/bulk/columns.py",
         "sql/bulk/encoding.py",
         "sql/bulk/entries.py",
         "sql/bulk/numbers.py",
@@ -76,6 +78,7 @@ DOORS = {
     "pyarrow": {
         "client/frames.py",
         "importer/arrow_files.py",
+        "sql/bulk/columns.py",
         "sql/bulk/conversions.py",
         "sql/bulk/encoding.py",
         "sql/bulk/entries.py",
@@ -90,7 +93,9 @@ DOORS = {
         "sql/columnar/arrow.py",
         "sql/columnar/arrow_texts.py",
         "sql/columnar/copy.py",
+        "sql/columnar/database.py",
         "sql/columnar/files.py",
+        "sql/columnar/filling.py",
         "sql/columnar/overlays.py",
         "sql/columnar/queries.py",
         "sql/columnar/table_copy.py",

@@ -8,6 +8,7 @@ import pytest
 
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import DATE_INFINITY
+from shardforge.storage.rows.rowblocks import rows_of
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
 
@@ -50,7 +51,7 @@ def test_columns_hold_what_rows_hold(seed):
     codec = RowCodec([columns])
     wanted = r.sample([number for number, _ in columns], r.randint(1, len(columns)))
     types = dict(columns)
-    found = RowColumns([columns], wanted).read([codec.encode(row) for row in rows])
+    found = RowColumns([columns], wanted).read(rows_of([codec.encode(row) for row in rows]))
     for number, array in zip(wanted, found, strict=True):
         assert array.to_pylist() == [shown(types[number], row[number - 1]) for row in rows]
 
@@ -59,7 +60,7 @@ def test_rows_older_than_a_column_have_its_first_default():
     old, new = [(1, oids.INT4)], [(1, oids.INT4), (2, oids.TEXT), (3, oids.INT8), (4, oids.DATE)]
     missing = {2: "as it was", 3: 7}
     rows = [RowCodec([old]).encode((5,)), RowCodec([old, new], missing).encode((6, "new", None, 1))]
-    found = RowColumns([old, new], [1, 2, 3, 4], missing).read(rows)
+    found = RowColumns([old, new], [1, 2, 3, 4], missing).read(rows_of(rows))
     assert [array.to_pylist() for array in found] == [
         [5, 6],
         ["as it was", "new"],
@@ -72,5 +73,5 @@ def test_an_infinite_date_is_none_that_a_column_can_hold():
     columns = [(1, oids.DATE)]
     codec = RowCodec([columns])
     with pytest.raises(OutOfRangeError) as raised:
-        RowColumns([columns], [1]).read([codec.encode((0,)), codec.encode((DATE_INFINITY,))])
+        RowColumns([columns], [1]).read(rows_of([codec.encode((0,)), codec.encode((DATE_INFINITY,))]))
     assert raised.value.column == 1

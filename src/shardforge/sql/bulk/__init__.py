@@ -6,6 +6,8 @@
     entries   makes the keys of many rows in an index
     runs      writes sorted files of versions; `seen` finds a unique key that is there twice
     jobs      loads rows, or copies stored rows into other indexes or another layout
+    columns   reads stored rows as Arrow columns, for the columnar copy
+    sources   makes the copies of engines from which jobs read stored rows
     encoding  only makes rows, which a session then writes
     workers   runs the jobs in processes, or in place
 

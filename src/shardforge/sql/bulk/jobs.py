@@ -179,7 +179,7 @@ class Copying(_Job):
         self._not_null = [column.id for column in new.columns if column.not_null and not column.dropped]
         self._copies = [open_copy(Path(copy)) for copy in request.copies]
         self._stored = chain.from_iterable(
-            _stored_rows(copy, old, request.timestamp, request.spans) for copy in self._copies
+            stored_rows(copy, old, request.timestamp, request.spans) for copy in self._copies
         )
 
     def gather(self) -> Progress:
@@ -219,7 +219,7 @@ class Copying(_Job):
             copy.engine.close()
 
 
-def _stored_rows(copy: Copy, table: Table, timestamp: int, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[SeenRows]:
+def stored_rows(copy: Copy, table: Table, timestamp: int, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[SeenRows]:
     """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
     owns = IndexSpace(table, table.indexes[0]).owner()
     for start, end in spans:
@@ -229,5 +229,5 @@ def _stored_rows(copy: Copy, table: Table, timestamp: int, spans: Sequence[tuple
             decided = seen.decided
             if owns is not None:
                 places = [place for place, key in enumerate(seen.keys.to_pylist()) if owns(key)]
-                seen = seen._replace(keys=seen.keys.take(pa.array(places, pa.int64())), rows=seen.rows.taken(places))
+                seen = seen.taken(places)
             yield seen

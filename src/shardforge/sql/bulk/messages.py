@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from shardforge.sql.catalog.descriptors import Table
+
+FINGERPRINT: Final = "h"
+"""The name of the column of fingerprints: see `columns`."""
 
 
 class Settings(msgspec.Struct):
@@ -143,6 +146,34 @@ class CopyRequest(msgspec.Struct, frozen=True, tag=True):
     plain: bool
 
 
+class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
+    """Stored rows of a table, read from copies of engines, become Arrow columns."""
+
+    copies: tuple[str, ...]
+    table: Table
+    columns: tuple[int, ...]
+    spans: tuple[tuple[bytes, bytes], ...]
+    since: int
+    """Of rows that are no newer, only the fingerprints are wanted."""
+    timestamp: int
+    """The timestamp at which the rows are read."""
+    folder: str
+
+
+class Gathered(msgspec.Struct, frozen=True):
+    """The next Arrow files of such a job; "" where there is none."""
+
+    added: str = ""
+    """The newer rows."""
+    kept: str = ""
+    """The fingerprints of the others."""
+    newest: int = 0
+    """The timestamp of the last change among all rows that were read so far."""
+    done: bool = False
+    unfit: int | None = None
+    """A column with a value that Arrow cannot hold. The job takes no more."""
+
+
 class Progress(msgspec.Struct, frozen=True):
     """How far a job has come."""
 
@@ -171,4 +202,4 @@ class Sorted(msgspec.Struct, frozen=True):
     """A key that is surely there twice."""
 
 
-Request: TypeAlias = LoadRequest | EncodeRequest | CopyRequest
+Request: TypeAlias = LoadRequest | EncodeRequest | CopyRequest | ColumnsRequest

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import importlib
 import logging
 import os
 import shutil
@@ -24,10 +25,11 @@ import msgspec
 
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
-from shardforge.sql.bulk.messages import EncodeRequest, LoadRequest, Request
+from shardforge.sql.bulk.messages import ColumnsRequest, EncodeRequest, LoadRequest, Request
 from shardforge.storage.files import NoSpaceError, failure
 
 if TYPE_CHECKING:
+    from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
     from shardforge.sql.bulk.jobs import Copying, Load
 
@@ -40,6 +42,7 @@ WORKERS_MAX: Final = 2 * CORES
 _COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
 _MEMORY: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
+    "OPENBLAS_NUM_THREADS": "1",  # its threads, which no job needs, would spin while numpy loads
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 30),
 }
@@ -73,12 +76,15 @@ class Worker(Protocol):
         ...
 
 
-def _job_of(request: Request) -> Load | Encode | Copying:
-    from shardforge.sql.bulk.encoding import Encode  # loads numpy and pyarrow
+def _job_of(request: Request) -> Load | Encode | Copying | Columns:
+    from shardforge.sql.bulk.columns import Columns  # loads numpy and pyarrow
+    from shardforge.sql.bulk.encoding import Encode
     from shardforge.sql.bulk.jobs import Copying, Load
 
     if isinstance(request, LoadRequest):
         return Load(request)
+    if isinstance(request, ColumnsRequest):
+        return Columns(request)
     return Encode(request) if isinstance(request, EncodeRequest) else Copying(request)
 
 
@@ -188,6 +194,7 @@ def serve() -> None:
     """The worker's side: do what comes through the pipe until it ends."""
     gc.disable()  # nothing here has cycles, and millions of small objects are looked at for them
     sys.meta_path.insert(0, _NoPandas())
+    importlib.import_module("shardforge.sql.bulk.jobs")  # while the node prepares the first job
     requests = msgspec.msgpack.Decoder(tuple[str, tuple[Request]])
     calls = msgspec.msgpack.Decoder(tuple[str, tuple[Any, ...]])
     source, target = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
@@ -288,6 +295,11 @@ class Workers:
                 raise failure(error, "begin bulk work") from error
             raise
         return Work(self, worker, folder)
+
+    async def warm(self) -> None:
+        """Return when a worker has loaded its libraries, for a job that is to come."""
+        if self.available and not self._idle and not self._count:
+            await (await self.take()).close()
 
     def _started(self) -> Worker:
         return InPlace() if self.in_place else Process()

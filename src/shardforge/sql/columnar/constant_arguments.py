@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.columnar import functions
+from shardforge.sql.columnar import functions, zones
 from shardforge.sql.columnar.date_texts import written
 from shardforge.sql.columnar.values import Value, quoted
 from shardforge.sql.functions.regex.translate import for_re2
+from shardforge.sql.types.datetime.timezone import Zone
 from shardforge.sql.types.values import Interval
 
 Known = Sequence[Any]
@@ -33,29 +34,29 @@ MATCHES: Final = {
     "texticregexne": ("NOT ", "i"),
 }
 """Regular expressions: a word before, and PostgreSQL's options."""
-_IN_UTC: Final = {
-    "timestamptz_date": "timestamp_date",
-    "extract_timestamptz": "extract_timestamp",
-    "timestamptz_part": "timestamp_part",
-    "timestamptz_trunc": "timestamp_trunc",
-    "timestamptz_to_char": "timestamp_to_char",
-    "timestamptz_pl_interval": "timestamp_pl_interval",
-    "timestamptz_mi_interval": "timestamp_mi_interval",
-    "timestamptz_timestamp": "moment",
-    "timestamp_timestamptz": "moment",
-    "date_timestamptz": "moment",
+_OF_LOCAL_TIME: Final = {
+    "timestamptz_date": ("timestamp_date", 0),
+    "extract_timestamptz": ("extract_timestamp", 1),
+    "timestamptz_part": ("timestamp_part", 1),
+    "timestamptz_to_char": ("timestamp_to_char", 0),
+    "timestamptz_timestamp": ("moment", 0),
 }
-"""Equivalent functions for a session in UTC, the time zone in which the copy stores its timestamps."""
+"""The equivalent function of the session's local time, and the place of that argument. The copy has moments in UTC."""
+_WITHIN_A_DAY: Final = ("hour", "minute", "second")
 
 
-def translated(proc: int, known: Known, argument: Translated, *, in_utc: bool, name: str = "") -> Value | None:
+def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: str = "") -> Value | None:
     """A call's SQL; None where the function, or what is constant, is not among those that mean the same.
 
-    `name`: another function that it comes to here.
+    `zone`: the session's. `name`: another function that it comes to here. Raises UnfitError.
     """
     name = name or functions.names().get(proc, "")
-    if in_utc:
-        name = _IN_UTC.get(name, name)
+    if name in _OF_LOCAL_TIME:
+        name, moment = _OF_LOCAL_TIME[name]
+        local = Value(zones.local_time(zone, argument(moment).sql))
+        return translated(proc, known, lambda place: local if place == moment else argument(place), zone, name)
+    if (sql := _in_zone(name, known, argument, zone)) is not None:
+        return Value(sql)
     if proc in functions.likes():
         return _like(functions.likes()[proc], known[1], argument(0))
     if name in ("extract_date", "extract_timestamp", "timestamp_part"):
@@ -80,6 +81,31 @@ def translated(proc: int, known: Known, argument: Translated, *, in_utc: bool, n
     return _of_numerics(name, known, argument)
 
 
+def _in_zone(name: str, known: Known, argument: Translated, zone: Zone) -> str | None:
+    """A function that goes from local time to UTC, or names its zone."""
+    if name == "timestamptz_zone":
+        return zones.local_time(zones.named_zone(known[0]), argument(1).sql)
+    if name == "timestamp_zone":
+        return zones.utc_time(zones.named_zone(known[0]), argument(1).sql)
+    if name in ("timestamp_timestamptz", "date_timestamptz"):
+        return zones.utc_time(zone, f"{argument(0).sql}::TIMESTAMP")
+    if name in ("timestamptz_trunc", "timestamptz_trunc_zone") and known[0] in _TRUNCATED:
+        zone, moment = zone if name == "timestamptz_trunc" else zones.named_zone(known[2]), argument(1).sql
+        local = f"date_trunc({quoted(known[0])}, {zones.local_time(zone, moment)})"
+        if zone.fixed_offset is not None:
+            local = f"in_calendar({local})"
+        return zones.utc_time_as_at(zone, local, moment) if known[0] in _WITHIN_A_DAY else zones.utc_time(zone, local)
+    if name in ("timestamptz_pl_interval", "timestamptz_mi_interval") and known[1] is not None:
+        months, days, micros = known[1]
+        sign, sql = -1 if "_mi_" in name else 1, argument(0).sql
+        if months and days and zone.fixed_offset is None:  # each step through local time multiplies the text
+            return None
+        if months or days:
+            sql = zones.utc_time(zone, _moved(Value(zones.local_time(zone, sql)), Interval(months, days, 0), sign).sql)
+        return _moved(Value(sql), Interval(0, 0, micros), sign).sql
+    return None
+
+
 def _match(name: str, pattern: object, text: Value) -> Value | None:
     word, options = MATCHES[name]
     try:
@@ -93,7 +119,8 @@ def _like(word: str, pattern: object, text: Value) -> Value | None:
     if not isinstance(pattern, str) or (word.endswith("ILIKE") and not pattern.isascii()):
         return None
     sql = f"plain({text.sql})" if word.endswith("ILIKE") else text.sql
-    return Value(f"({sql} {word} {quoted(pattern)} ESCAPE '\\')")
+    escape = " ESCAPE '\\'" if "\\" in pattern else ""  # with it, DuckDB neither simplifies nor moves the condition
+    return Value(f"({sql} {word} {quoted(pattern)}{escape})")
 
 
 def _moved(moment: Value, interval: Interval, sign: int) -> Value:

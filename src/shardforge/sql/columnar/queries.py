@@ -2,26 +2,44 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar.answers import Row, Writer, columns_of, rows_of
 from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.keeper import Keeper
+from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, logged
-from shardforge.sql.columnar.translate import Answer, translate
+from shardforge.sql.columnar.translate import Answer, Translation, translate
 from shardforge.sql.columnar.values import UnfitError
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.telemetry import Telemetry
+from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
 Part: TypeAlias = "tuple[pa.RecordBatch, Sequence[Answer]]"
+
+VALUES_OF_ROWS_MIN: Final = 1_250_000
+"""DuckDB reads about so many values in the time that `columns.rows_min` rows take."""
+BACKLOG_MIN: Final = 500
+"""A query folds so many changes of a table in, or one for every `ROWS_A_CHANGE` rows that it has read."""
+ROWS_A_CHANGE: Final = 10
+
+# These times, in seconds, decide whether a query waits for its tables.
+_START: Final = 0.6
+_ROW_COPIED: Final = 1.5e-6
+_ROW_COMPARED: Final = 0.4e-6
+_CHANGE_FOLDED: Final = 20e-6
+_VALUE_TO_ARROW: Final = 0.5e-6
 
 log = logging.getLogger("shardforge.columns")
 
@@ -29,57 +47,96 @@ log = logging.getLogger("shardforge.columns")
 class ColumnarQueries:
     """The queries that one node answers from its columnar copy."""
 
-    def __init__(self, copy: ColumnarCopy, telemetry: Telemetry) -> None:
-        self.rows_min = copy.rows_min
+    def __init__(self, copy: ColumnarCopy, keeper: Keeper, telemetry: Telemetry) -> None:
+        self.rows_min = copy.config.rows_min
         self.rows_held = 0
-        self._copy = copy
+        self.copy = copy
         self._telemetry = telemetry
+        self._keeper = asyncio.create_task(keeper.run(), name="columnar copy")
 
     async def close(self) -> None:
-        """Give the copy up."""
-        await self._copy.close()
+        """Stop the work in the background. The copy stays on disk."""
+        self._keeper.cancel()
+        await asyncio.gather(self._keeper, return_exceptions=True)
+        await self.copy.close()
 
-    def explain(self, query: tree.Query, run: Run) -> list[str]:
+    # ---- whether and when columns answer ---------------------------------------------------------
+
+    def rows_worth(self, scans: Sequence[tree.Scan]) -> int:
+        """How many rows take about as long as an answer from the columns of these scans."""
+        values = sum(self.copy.rows_of(scan.table) * (len(scan.columns) + 1) for scan in scans)
+        return max(self.rows_min, self.rows_min * values // VALUES_OF_ROWS_MIN)
+
+    def explain(self, query: tree.Query, run: Run, scans: Sequence[tree.Scan], rows_max: int) -> list[str]:
         """The lines of EXPLAIN about the execution of a query that may read many rows."""
-        tables = [node.table for node in walk.nodes(query) if isinstance(node, tree.Scan)]
-        if not any(self._copy.rows_of(table) > self.rows_min for table in tables):
+        if not any(self.copy.rows_of(scan.table) > self.rows_min for scan in scans):
             return []
-        reason = self.refusal(query, run)
-        return [f"Columnar: {f'no ({reason})' if reason else f'yes, after {self.rows_min} rows'}"]
-
-    def refusal(self, query: tree.Query, run: Run) -> str:
-        """Why rows have to answer the query; empty when columns can."""
         try:
-            self._check(query, run, ordered=True)
+            self._translated(query, run, ordered=True)
         except UnfitError as error:
-            return str(error)
-        return ""
-
-    def has(self, table: Table) -> bool:
-        """Whether the table is in the copy."""
-        return self._copy.has(table)
-
-    def prepare(self, table: Table) -> None:
-        """Copy a table that has turned out to be large, for the queries to come."""
-        self._copy.prepare(table)
+            return [f"Columnar: no ({error})"]
+        return [f"Columnar: yes, after {rows_max} rows"]
 
     def takes(self, query: tree.Query, run: Run, *, ordered: bool = True) -> bool:
-        """Whether columns can answer a query that has turned out to be large. If not, the reason is counted."""
-        try:
-            self._check(query, run, ordered=ordered)
-        except UnfitError as error:
-            self._telemetry.columnar_refused(error.kind)
-            return False
+        """Whether columns can answer a query that has turned out to be large. If not, the reason is counted.
+
+        The other methods are for a run of which this has said so.
+        """
+        if Translation not in run.memo:
+            try:
+                run.memo[Translation] = self._translated(query, run, ordered=ordered)
+            except UnfitError as error:
+                self._telemetry.columnar_refused(error.kind)
+                return False
         return True
 
-    def _check(self, query: tree.Query, run: Run, *, ordered: bool) -> None:
-        if self._copy.lacks_space():
+    def _translated(self, query: tree.Query, run: Run, *, ordered: bool) -> Translation:
+        if self.copy.lacks_space():
             raise UnfitError("the disk is nearly full")
         if run.transaction.streamed is not None:
             raise UnfitError("a transaction that has written much")
         if run.transaction.as_of:
             raise UnfitError("the past")
-        translate(query, run, ordered=ordered)
+        return translate(query, run, ordered=ordered)
+
+    def is_ready(self, run: Run) -> bool:
+        """Whether the query's tables can be read now. The others are brought up to date in the background."""
+        return not self._prepared(run)
+
+    def _prepared(self, run: Run) -> list[tuple[Table, asyncio.Task[None] | None]]:
+        """The tables that are not ready, each with the task that prepares it, if one can."""
+        copy, transaction = self.copy, run.transaction
+        snapshot: Timestamp | None = None if transaction.isolation is Isolation.READ_COMMITTED else transaction.snapshot
+        found = []
+        for table in run.memo[Translation].tables:
+            copy.asked_at[number_of(table)] = copy.now()
+            backlog = copy.backlog(table)
+            if backlog is None or backlog > max(BACKLOG_MIN, run.seen // ROWS_A_CHANGE):
+                found.append((table, copy.prepare(table, snapshot)))
+        return found
+
+    def patience(self, run: Run, seconds: float, values: float) -> float:
+        """How long the query waits for its tables; 0 unless they are likely to be there before rows have answered.
+
+        `seconds` and `values`: estimates of the time that rows take, and of the size of the result.
+        """
+        missing = self._prepared(run)
+        if any(task is None for _, task in missing):
+            return 0.0
+        needed = 0.0
+        for table, _ in missing:
+            backlog = self.copy.backlog(table)
+            each = _ROW_COMPARED if number_of(table) in self.copy.stored else _ROW_COPIED
+            needed += _START + self.copy.rows_of(table) * each if backlog is None else backlog * _CHANGE_FOLDED
+        return max(seconds if seconds > needed else 0.0, self.copy.config.wait_ms / 1000)
+
+    async def wait(self, run: Run, seconds: float) -> None:
+        """Return when the query's tables are there, or cannot be, or after so long."""
+        tasks = [task for _, task in self._prepared(run) if task is not None]
+        if tasks:
+            await asyncio.wait(tasks, timeout=seconds)
+
+    # ---- answers ---------------------------------------------------------------------------------
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[list[Row] | None, None]:
         """Batches of the result. A single None: columns cannot answer it after all, and rows have to."""
@@ -95,14 +152,18 @@ class ColumnarQueries:
 
     async def answer(self, query: tree.Query, run: Run, *, ordered: bool = True) -> AsyncGenerator[Part | None, None]:
         """DuckDB's result, and what its columns mean. A single None: there is none."""
-        await self._copy.load_libraries()
+        translation: Translation = run.memo[Translation]
+        if any(self.copy.backlog(table) is None for table in translation.tables):
+            self._telemetry.columnar_refused("a table that is not in the copy yet")
+            yield None
+            return
         import duckdb
 
         error: Exception | None = None
         for wide in (False, True):
-            translation, begun = translate(query, run, ordered=ordered, wide=wide), False
+            translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
             try:
-                batches = self._copy.answer(
+                batches = self.copy.answer(
                     translation.tables, run.transaction, translation.sql, surely=translation.surely
                 )
                 async with aclosing(batches) as found:
@@ -128,7 +189,8 @@ class ArrowAnswers:
 
     def __init__(self, queries: ColumnarQueries, schema: pa.Schema, writers: Sequence[Writer]) -> None:
         self.rows_min = self.rows_held = queries.rows_min
-        self.explain, self.has, self.prepare = queries.explain, queries.has, queries.prepare
+        self.explain, self.rows_worth = queries.explain, queries.rows_worth
+        self.is_ready, self.wait = queries.is_ready, queries.wait
         self._queries = queries
         self._schema = schema
         self._writers = writers
@@ -136,6 +198,10 @@ class ArrowAnswers:
     def takes(self, query: tree.Query, run: Run) -> bool:
         """As `ColumnarQueries.takes`."""
         return self._queries.takes(query, run, ordered=False)
+
+    def patience(self, run: Run, seconds: float, values: float) -> float:
+        """As `ColumnarQueries.patience`. Rows would have to be made into columns too."""
+        return self._queries.patience(run, seconds + values * _VALUE_TO_ARROW, values)
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[Any, None]:
         """Record batches. A single None: rows have to answer."""

@@ -22,12 +22,24 @@ from shardforge.sql.columnar.values import TEXTS, Ratio, UnfitError, Value, lite
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import element_of
 
 LIST_MAX: Final = 10_000
 """Values of a list that is written out for DuckDB."""
-_UTC: Final = ("UTC", "Etc/UTC")
+
+
+class Scope(dict[ColumnId, Value]):
+    """The columns that expressions may use. Asking for another one raises UnfitError."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.unfit: dict[ColumnId, UnfitError] = {}
+        """Columns that DuckDB cannot give, and why. They keep a query from it only if something uses them."""
+
+    def __missing__(self, column: ColumnId) -> Value:
+        raise self.unfit.get(column) or UnfitError("a column of another query")
 
 
 class Scalars:
@@ -36,7 +48,7 @@ class Scalars:
     def __init__(self, run: Run, subquery: Callable[[tree.Subquery], Value], *, wide: bool = False) -> None:
         """`wide`: compute with 38 digits."""
         self._wide = wide
-        self.columns: dict[ColumnId, Value] = {}
+        self.columns = Scope()
         self.computes = False
         """Whether there is a function, in which DuckDB may find an error."""
         self._run = run
@@ -64,8 +76,6 @@ class Scalars:
             return literal(known.value, known.type)
         match expression:
             case tree.ColumnRef(column=column):
-                if column not in self.columns:
-                    raise UnfitError("a column of another query")
                 return self.columns[column]
             case tree.Relabel(arg=arg, type=type_oid):
                 if type_oid not in TEXTS or arg.type not in TEXTS:
@@ -209,8 +219,8 @@ class Scalars:
             proc,
             [None if found is None else found.value for found in constants],
             lambda place: self._padded(args[place]) if padded else self.compared(args[place]),
-            in_utc=self._run.eval.settings.timezone in _UTC,
-            name=name,
+            session_zone(self._run.eval.settings.timezone),
+            name,
         )
         if value is None:
             raise UnfitError(f"function {call.name}")

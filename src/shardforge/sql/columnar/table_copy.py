@@ -1,11 +1,17 @@
-"""One table of the columnar copy: its columns in DuckDB, and how stored rows get there."""
+"""One table of the columnar copy: its columns in DuckDB, what is noted of it there, and how stored rows get there.
+
+All functions and methods that take a cursor are called on a thread.
+"""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.ids import Timestamp
+from shardforge.sql.bulk.messages import FINGERPRINT
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
@@ -17,13 +23,48 @@ if TYPE_CHECKING:
     import duckdb
     import pyarrow as pa
 
+    from shardforge.storage.rows.rowcolumns import RowColumns
+
+CATALOG: Final = "CREATE TABLE copied (number BIGINT, definition VARCHAR, read_at BIGINT, absent INTEGER[]);"
+"""A row for each table. It is written in the transaction that fills the table."""
+
+
+class Stored(NamedTuple):
+    """The note about a table in DuckDB's file."""
+
+    definition: str
+    read_at: Timestamp
+    """Rows up to this timestamp have their fingerprints; 0: none has."""
+    absent: frozenset[int]
+    """Columns with values that DuckDB cannot hold."""
+
+
+def stored_tables(cursor: duckdb.DuckDBPyConnection) -> dict[int, Stored]:
+    """The tables that the database has, by their numbers."""
+    rows = cursor.execute("SELECT number, definition, read_at, absent FROM copied").fetchall()
+    return {number: Stored(definition, read_at, frozenset(absent)) for number, definition, read_at, absent in rows}
+
+
+def drop(number: int, cursor: duckdb.DuckDBPyConnection) -> None:
+    """Remove a table from the database."""
+    cursor.execute(f"DROP TABLE IF EXISTS t{number}; DELETE FROM copied WHERE number = {number}")
+
+
+def definition_of(table: Table) -> str:
+    """A digest of all that decides which values a stored row stands for."""
+    columns = [(column.id, column.type_oid, column.typmod, column.missing) for column in table.columns]
+    return hashlib.sha256(repr((number_of(table), table.layouts, columns)).encode()).hexdigest()
+
 
 class TableCopy:
     """One table of the copy. It is made for one definition of its table."""
 
     def __init__(self, table: Table, absent: Collection[int]) -> None:
+        """Raises NotCopiedError."""
         self.table = table
         self.name = name_in_copy(table)
+        self.definition = definition_of(table)
+        self.absent = frozenset(absent)
         self.columns = {
             column.id: kind
             for column in table.columns
@@ -33,23 +74,28 @@ class TableCopy:
         if not all(column in self.columns for column in self.key):
             raise NotCopiedError(f"the key of table {table.name}", "a type that is not in the copy")
         self.changes: NetChanges | None = None
-        """None until it is built."""
+        """None unless it follows its table."""
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
-        self.asked_at = 0.0
-        from shardforge.storage.rows.rowcolumns import RowColumns  # see `ColumnarCopy.load_libraries`
-
-        self.reader = RowColumns(table.layouts, list(self.columns), missing_values(table))
-        self._key_reader = RowColumns(table.layouts, self.key, missing_values(table))
 
     def holds(self, table: Table) -> bool:
         """Whether it reads the table's stored rows as that definition has them."""
-        return table is self.table or _stored(table) == _stored(self.table)
+        if table is not self.table and definition_of(table) == self.definition:
+            self.table = table  # the next query has that one too
+        return table is self.table
 
-    def create(self) -> str:
-        """The statement that makes it anew, empty."""
+    def create(self, cursor: duckdb.DuckDBPyConnection) -> None:
+        """Make it anew, empty."""
         columns = ", ".join(f"c{column} {kind}" for column, kind in self.columns.items())
-        return f"CREATE OR REPLACE TABLE {self.name} ({columns})"
+        cursor.execute(f"CREATE OR REPLACE TABLE {self.name} ({columns}, {FINGERPRINT} UBIGINT)")
+
+    def note(self, read_at: Timestamp, cursor: duckdb.DuckDBPyConnection) -> Stored:
+        """Write down that it is filled, and count its rows."""
+        number = number_of(self.table)
+        cursor.execute(f"DELETE FROM copied WHERE number = {number}")
+        cursor.execute(f"INSERT INTO copied VALUES ({number}, '{self.definition}', {read_at}, {sorted(self.absent)})")
+        ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
+        return Stored(self.definition, read_at, self.absent)
 
     def values(self, columns: Sequence[int]) -> str:
         """Columns of a block of rows as the copy has them."""
@@ -62,26 +108,34 @@ class TableCopy:
             return f"rtrim({name}, ' ')"
         return f"{name}::{kind}"
 
-    def block(self, rows: Sequence[bytes]) -> pa.Table:
-        """Rows as they go into the copy."""
-        import pyarrow as pa
+    @cached_property
+    def _readers(self) -> tuple[RowColumns, RowColumns]:
+        from shardforge.storage.rows.rowcolumns import RowColumns  # loaded with the database
 
-        return pa.table(self.reader.read(rows), [f"c{column}" for column in self.columns])
+        layouts, missing = self.table.layouts, missing_values(self.table)
+        return RowColumns(layouts, list(self.columns), missing), RowColumns(layouts, self.key, missing)
+
+    def block(self, rows: Sequence[bytes]) -> pa.Table:
+        """Rows as they go into the copy. Raises OutOfRangeError."""
+        return _block(self._readers[0], self.columns, rows)
 
     def key_block(self, rows: Sequence[bytes]) -> pa.Table:
         """The keys of rows that leave it."""
-        import pyarrow as pa
-
-        return pa.table(self._key_reader.read(rows), [f"c{column}" for column in self.key])
+        return _block(self._readers[1], self.key, rows)
 
     def insert(self, rows: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-        """Add stored rows. To be called on a thread."""
-        cursor.register("block", self.block(rows))
-        cursor.execute(f"INSERT INTO {self.name} SELECT {self.values(list(self.columns))} FROM block")
+        """Add stored rows. They have no fingerprints."""
+        self.insert_block(self.block(rows), cursor)
+
+    def insert_block(self, block: pa.Table, cursor: duckdb.DuckDBPyConnection) -> None:
+        """Add rows that are columns already."""
+        prints = FINGERPRINT if FINGERPRINT in block.column_names else "NULL"
+        cursor.register("block", block)
+        cursor.execute(f"INSERT INTO {self.name} SELECT {self.values(list(self.columns))}, {prints} FROM block")
         cursor.unregister("block")
 
     def replace(self, old: Sequence[bytes], new: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-        """Take stored rows out, and add others. To be called on a thread."""
+        """Take stored rows out, and add others."""
         if old:
             cursor.register("gone", self.key_block(old))
             same = " AND ".join(f"{self.name}.c{column} = gone.c{column}" for column in self.key)
@@ -92,7 +146,9 @@ class TableCopy:
             self.insert(new, cursor)
 
 
-def _stored(table: Table) -> tuple[object, ...]:
-    """All that decides which values a stored row stands for."""
-    columns = [(column.id, column.type_oid, column.typmod, column.missing) for column in table.columns]
-    return number_of(table), table.layouts, columns
+def _block(reader: RowColumns, columns: Collection[int], rows: Sequence[bytes]) -> pa.Table:
+    import pyarrow as pa
+
+    from shardforge.storage.rows.rowblocks import rows_of
+
+    return pa.Table.from_arrays(reader.read(rows_of(rows)), [f"c{column}" for column in columns])

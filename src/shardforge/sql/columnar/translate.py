@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, OutputColumn, Relation
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar import functions
@@ -97,6 +97,24 @@ def _is_settled(relation: Relation) -> bool:
     return isinstance(relation, tree.Sort | tree.Aggregate | tree.Distinct)
 
 
+def _pushed_down(relation: Relation, parts: list[tree.Expression]) -> tuple[Relation, list[tree.Expression]]:
+    """A join with the conditions on one of its sides moved there, and the other conditions.
+
+    DuckDB would evaluate a condition that may raise an error only after all joins.
+    """
+    if not isinstance(relation, tree.Join) or relation.kind not in ("inner", "cross", "left"):
+        return relation, parts
+    sides = [relation.left, relation.right]
+    for place in range(1 if relation.kind == "left" else 2):
+        columns = set(walk.columns_of(sides[place]))
+        moves = [walk.references(part) <= columns and not walk.has(part, tree.Subquery) for part in parts]
+        own = walk.conjunction([part for part, moved in zip(parts, moves, strict=True) if moved])
+        parts = [part for part, moved in zip(parts, moves, strict=True) if not moved]
+        if own is not None:
+            sides[place] = tree.Filter(sides[place], own)
+    return replace(relation, left=sides[0], right=sides[1]), parts
+
+
 def _answer(output: OutputColumn, value: Value, parts: list[str]) -> Answer:
     if value.compared:
         raise UnfitError("a number that is computed from an average")
@@ -132,12 +150,12 @@ class _Translator:
             case tree.Scan(table=table, columns=columns):
                 return self._scan(table, columns)
             case tree.Filter(input=inner, condition=condition):
+                inner, rest = _pushed_down(inner, walk.conjuncts(condition))
                 source = self.relation(inner)
-                return f"SELECT * FROM ({source}) WHERE {scalars.condition(condition)}"
+                return f"SELECT * FROM ({source}) WHERE {scalars.condition(walk.conjunction(rest))}"
             case tree.Project(input=inner, outputs=outputs):
                 source = self.relation(inner)
-                values = [(column, scalars.shown(expression)) for column, expression in outputs]
-                return f"SELECT {self._named(values)} FROM ({source})"
+                return f"SELECT {self._named(self._fitting(outputs))} FROM ({source})"
             case tree.Join(lateral=False):
                 return self._join(relation)
             case tree.Aggregate():
@@ -155,7 +173,7 @@ class _Translator:
                 return source
             case tree.Distinct(input=inner, on=()):
                 source = self.relation(inner)
-                made = [column for column, _ in inner.outputs] if isinstance(inner, tree.Project) else scalars.columns
+                made = walk.columns_of(inner)
                 if any(scalars.columns[column].ratio or scalars.columns[column].scale_sql for column in made):
                     raise UnfitError("different numbers that differ in scale")
                 return f"SELECT DISTINCT * FROM ({source})"
@@ -169,6 +187,18 @@ class _Translator:
             case tree.CteScan(name=name, columns=columns):
                 return self._cte_scan(name, columns)
         raise UnfitError(_OTHERS.get(type(relation), type(relation).__name__))
+
+    def _fitting(self, outputs: Sequence[tuple[ColumnId, tree.Expression]]) -> list[tuple[ColumnId, Value]]:
+        """The outputs that DuckDB can give. As in PostgreSQL, one that nothing uses need not be computed."""
+        values = []
+        for column, expression in outputs:
+            try:
+                values.append((column, self.scalars.shown(expression)))
+            except UnfitError as error:
+                if walk.is_volatile(expression):
+                    raise
+                self.scalars.columns.unfit[column] = error
+        return values
 
     def _named(self, values: Sequence[tuple[ColumnId, Value]]) -> str:
         """A select list; its columns are in scope from now on."""
@@ -197,7 +227,8 @@ class _Translator:
             stored = by_id.get(attnum)
             if stored is None or type_in_copy(stored) is None:
                 reason = f"column {stored.name if stored else 'ctid'} of table {table.name}"
-                raise UnfitError(reason, "a type that is not in the copy")
+                self.scalars.columns.unfit[column] = UnfitError(reason, "a type that is not in the copy")
+                continue
             scale = scale_of(stored.typmod) if stored.type_oid == oids.NUMERIC else None
             values.append((column, Value(f"c{attnum}", scale)))
         self.tables[number_of(table)] = table
@@ -240,7 +271,7 @@ class _Translator:
         if any(value.ratio or value.scale_sql or value.compared for _, value in keys):
             raise UnfitError("groups of numbers that differ in scale")
         if groups.sets is None:
-            grouped = ", ".join(value.sql for _, value in keys)
+            grouped = ", ".join(str(place + 1) for place in range(len(keys)))
         else:  # the keys have names of their own, as GROUPING() asks by them
             named = [(column, value._replace(sql=f"g{column}")) for column, value in keys]
             made = "".join(f", {value.sql} g{column}" for column, value in keys)
@@ -313,14 +344,17 @@ class _Translator:
             if cte.recursive is not None or isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
                 raise UnfitError("a recursive or changing WITH query")
             parts.append(f"w{cte.name} AS MATERIALIZED ({self.relation(cte.query)})")
-            self._ctes[cte.name] = {column: self.scalars.columns[column] for column in cte.columns}
+            scope = self.scalars.columns
+            self._ctes[cte.name] = {column: scope[column] for column in cte.columns if column not in scope.unfit}
         return f"WITH {', '.join(parts)} {self.relation(body)}"
 
     def _cte_scan(self, name: int, columns: Sequence[tuple[ColumnId, ColumnId]]) -> str:
         known = self._ctes.get(name)
         if known is None:
             raise UnfitError("a WITH query")
-        return f"SELECT {self._named([(new, known[old]) for new, old in columns])} FROM w{name}"
+        unfit = self.scalars.columns.unfit
+        unfit.update((new, unfit[old]) for new, old in columns if old not in known)
+        return f"SELECT {self._named([(new, known[old]) for new, old in columns if old in known])} FROM w{name}"
 
     def _subquery(self, subquery: tree.Subquery) -> Value:
         inner = self.relation(subquery.query.root)

@@ -14,8 +14,7 @@ from typing import Any, Protocol, TypeVar
 from shardforge.errors import QueryError
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, free_later, yield_point
-from shardforge.sql.bind.tree import ColumnId, Query
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral, Pending
@@ -61,10 +60,12 @@ class LargeQueries(Protocol):
         """So many rows are kept back before the first goes out, as the query may begin again until then."""
         ...
 
-    def explain(self, query: Query, run: Run) -> list[str]: ...
+    def rows_worth(self, scans: Sequence[Scan]) -> int: ...
+    def explain(self, query: Query, run: Run, scans: Sequence[Scan], rows_max: int) -> list[str]: ...
     def takes(self, query: Query, run: Run) -> bool: ...
-    def has(self, table: Table) -> bool: ...
-    def prepare(self, table: Table) -> None: ...
+    def is_ready(self, run: Run) -> bool: ...
+    def patience(self, run: Run, seconds: float, values: float) -> float: ...
+    async def wait(self, run: Run, seconds: float) -> None: ...
     def batches(self, query: Query, run: Run) -> AsyncGenerator[list[Row] | None, None]: ...
 
 
@@ -212,8 +213,8 @@ class Run:
         self.seen = 0
         """Rows read of tables."""
         self.seen_max = NO_LIMIT
-        self.has_seen: Callable[[], None] | None = None
-        """Told once when there are more. Raises ManyRowsError, or nothing."""
+        self.has_seen: Callable[[Run], None] | None = None
+        """Told when there are more. Raises ManyRowsError, or may set another `seen_max`."""
         self._account: Account | None = None
         self.written: KeyTable[None] | None = None
         """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
@@ -279,7 +280,7 @@ class Run:
         if self.seen > self.seen_max:
             self.seen_max = NO_LIMIT
             if self.has_seen is not None:
-                self.has_seen()
+                self.has_seen(self)
 
     async def changed(self) -> None:
         """Let others run after a portion of changes, and what a large transaction wrote leave the memory."""

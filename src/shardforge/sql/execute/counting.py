@@ -7,7 +7,7 @@ from contextlib import aclosing
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.context import NO_LIMIT, Row, Run
+from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, one_batch
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.scans import TableScanOperator
@@ -26,18 +26,15 @@ class CountRows(Operator):
 
     async def row(self, run: Run) -> Row:
         """The one row."""
-        access, table, large, usage = self._scan.access, self._scan.node.table, run.exec.large, run.exec.usage
-        if large is not None and run.seen_max < NO_LIMIT and large.has(table):
-            run.see(run.seen_max + 1)  # the columnar copy knows the number
+        access, usage = self._scan.access, run.exec.usage
         usage.of(access.used).scans += 1
         total = 0
         async with aclosing(run.transaction.count(access.spans((), run))) as counts:
             async for count in counts:
                 total += count
+                run.see(count)
                 yield_point()
         usage.of(access.used).rows_read += total
-        if large is not None and total > large.rows_min:
-            large.prepare(table)
         return (total,) * len(self.columns)
 
 

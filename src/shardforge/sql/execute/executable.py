@@ -17,7 +17,6 @@ from typing import Any, Final, TypeVar
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.tree import Query
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
 from shardforge.sql.execute.ctes import with_changes
@@ -30,6 +29,7 @@ from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
 from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.instrument import Counters
+from shardforge.sql.execute.large import LargeQuery
 from shardforge.sql.execute.locking import Choices, Restart
 from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators import Change
@@ -79,9 +79,8 @@ class Executable:
                 self.short = at_once(plan.root, self._root)
         one_key = self.short is not None and self.short.reads_one_key
         simple = not one_key and not self._precautions.collects and not self.has_effects
-        self._query = plan.query if simple else None
+        self._query = LargeQuery(plan.query, plan.root) if simple and plan.query is not None else None
         """The query, if the columnar copy may answer it."""
-        self._was_large = False
         self.here: bool | None = None
         """Whether a node may run it for a session that another one holds; None: nobody has asked."""
         self.only_reads: bool | None = None
@@ -230,19 +229,14 @@ class Executable:
                 if goal < ALL_ROWS:
                     goal = max(goal - len(batch), 1)
 
-    async def _large(self, run: Run, query: Query, goal: int) -> AsyncGenerator[list[Row], None]:
+    async def _large(self, run: Run, query: LargeQuery, goal: int) -> AsyncGenerator[list[Row], None]:
         """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
-
-        def has_seen() -> None:
-            if large.takes(query, run):
-                raise ManyRowsError
-
-        run.has_seen = has_seen
-        run.seen_max = large.rows_min // 10 if self._was_large else large.rows_min
         held: list[Row] = []
         try:
+            if query.goes_at_once(run, large):
+                raise ManyRowsError
             async with aclosing(self._batches(run, goal)) as batches:
                 async for batch in batches:
                     if run.seen_max < NO_LIMIT and len(held) + len(batch) <= large.rows_held:
@@ -256,12 +250,10 @@ class Executable:
             for kept in chunks(held):
                 yield kept
         except ManyRowsError:
-            self._was_large = True
+            await large.wait(run, query.patience(run, large))
         else:
             return
-        finally:
-            run.has_seen = None  # it refers to the run, which the cycle would keep
-        async with aclosing(large.batches(query, Run(context, params))) as found:
+        async with aclosing(large.batches(query.query, run)) as found:
             async for answer in found:
                 if answer is None:
                     break
@@ -377,7 +369,7 @@ class Executable:
     async def analyze(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
         """Run it, and say how many rows each node gave and how long it took."""
         columns = self.explain_columns(context, params)
-        if columns and self._was_large:
+        if columns and self._query is not None and self._query.was_large(Run(context, params)):
             async with aclosing(self.stream(context, params)) as batches:
                 count = sum([len(batch) async for batch in batches])
             return [f"{columns[0]}  (actual rows={count})"]
@@ -396,7 +388,7 @@ class Executable:
         """The lines of EXPLAIN about the columnar copy, where a query may read many rows."""
         if self._query is None or context.large is None:
             return []
-        return context.large.explain(self._query, Run(context, params))
+        return self._query.explain(Run(context, params), context.large)
 
 
 def compile_plan(plan: Plan, *, packed: bool = False) -> Executable:

@@ -6,11 +6,10 @@ A query that turns out to be large goes to the leader all the same, as it has a 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Final, Protocol
 
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.context import Run
 from shardforge.sql.remote.scope import known_here
 from shardforge.sql.remote.transaction import LeaderNeededError
@@ -67,7 +66,11 @@ class LargeQueriesAtLeader:
     def __init__(self, rows_min: int) -> None:
         self.rows_min = rows_min
 
-    def explain(self, query: tree.Query, run: Run) -> list[str]:
+    def rows_worth(self, scans: Sequence[tree.Scan]) -> int:
+        """The leader knows the sizes of tables."""
+        return self.rows_min
+
+    def explain(self, query: tree.Query, run: Run, scans: Sequence[tree.Scan], rows_max: int) -> list[str]:
         """The leader explains."""
         return []
 
@@ -75,12 +78,16 @@ class LargeQueriesAtLeader:
         """Whatever it is."""
         return True
 
-    def has(self, table: Table) -> bool:
-        """A table that is counted may be large."""
+    def is_ready(self, run: Run) -> bool:
+        """The leader knows what its copy has."""
         return True
 
-    def prepare(self, table: Table) -> None:
-        """The leader knows what it is asked for."""
+    def patience(self, run: Run, seconds: float, values: float) -> float:
+        """Nothing is waited for here."""
+        return 0.0
+
+    async def wait(self, run: Run, seconds: float) -> None:
+        """Nothing is waited for here."""
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[list[tuple[Any, ...]] | None, None]:
         """Have the statement run there: no row has gone out yet."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -20,10 +21,20 @@ class Seen(NamedTuple):
     keys: pa.Array
     """The user keys."""
     rows: Rows
+    timestamps: npt.NDArray[np.uint64]
     last: bytes
     """The last user key that was looked at."""
     decided: bytes
     """The last key, if its older versions do not count any more."""
+    newest: int
+    """No version that was looked at lies between this timestamp and the reader's, not even a tombstone."""
+
+    def taken(self, places: Any) -> Seen:
+        """The rows at these places."""
+        at = np.asarray(places, np.int64)
+        return self._replace(
+            keys=self.keys.take(pa.array(at)), rows=self.rows.taken(at), timestamps=self.timestamps[at]
+        )
 
 
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
@@ -38,12 +49,12 @@ def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
     is_row = times & np.uint64(1) == 1
     keys = pc.binary_slice(pairs.keys, 1, -8)
     last = keys[-1].as_py()
-    found = keys, pairs.values
+    stamps = ~times >> np.uint64(1)
+    found = Seen(keys, pairs.values, stamps, last, last if is_seen[-1] else b"", min(int(stamps.max()), timestamp))
     again = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
     if keys[0].as_py() == decided or again.any() or not (is_seen & is_row).all():
         key = np.concatenate((np.array([keys[0].as_py() != decided], np.int64), ~again)).cumsum()  # 0: the one before
         places = np.flatnonzero(is_seen & (key > 0))
         newest = places[np.diff(key[places], prepend=0) > 0]
-        newest = newest[is_row[newest]]
-        found = keys.take(pa.array(newest)), pairs.values.taken(newest)
-    return Seen(*found, last, last if is_seen[-1] else b"")
+        return found.taken(newest[is_row[newest]])
+    return found

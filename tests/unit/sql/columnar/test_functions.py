@@ -18,7 +18,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.columnar import functions
 from shardforge.sql.columnar.answers import rows_of
-from shardforge.sql.columnar.copy import _connect
+from shardforge.sql.columnar.database import connect
 from shardforge.sql.columnar.scalars import Scalars
 from shardforge.sql.columnar.translate import _answer
 from shardforge.sql.columnar.values import UnfitError, Value, literal
@@ -106,7 +106,7 @@ def calls() -> Iterator[tuple[str, int, tuple[Any, ...]]]:
 
 @pytest.fixture(scope="module")
 def database() -> Iterator[duckdb.DuckDBPyConnection]:
-    with _connect(None, ColumnsConfig()) as made:
+    with connect(None, ColumnsConfig()) as made:
         yield made
 
 
@@ -151,7 +151,7 @@ def test_duckdb_gives_what_python_gives(
         call = tree.Call(proc, args, row.prorettype, name=name)
         scalars = Scalars(run, lambda _: Value(""))
         columns = [place for place in range(len(types)) if not fixed[place]]
-        scalars.columns = {ColumnId(p): Value(f"c{p}", 3 if types[p] == oids.NUMERIC else None) for p in columns}
+        scalars.columns.update({ColumnId(p): Value(f"c{p}", 3 if types[p] == oids.NUMERIC else None) for p in columns})
         try:
             value = scalars.compared(call)
         except UnfitError:

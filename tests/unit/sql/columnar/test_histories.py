@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.columnar import copy as copies
+from shardforge.sql.columnar import filling, keeper
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 
-CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=20))
+CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=20, wait_ms=60_000))
 SEEDS = int(os.environ.get("COLUMNS_SEEDS", "3"))
 STEPS = 120
 KEYS = 150
@@ -99,7 +99,11 @@ class History:
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_columns_agree_with_rows_after_writes_definitions_and_cancelled_queries(seed, monkeypatch):
-    monkeypatch.setattr(copies, "FOLD_SECONDS", 0.05)
+    monkeypatch.setattr(keeper, "TICK_SECONDS", 0.02)
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.05)
+    if seed % 3:  # a worker fills the table, which rests often and is compared with its rows again
+        monkeypatch.setattr(filling, "WORKER_ROWS", 1)
+        monkeypatch.setattr(keeper, "ASKED_SECONDS", 0.0)
 
     async def whole():
         async with running_node(CONFIG) as node:

@@ -11,6 +11,7 @@ import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.sql.columnar import copy as copies
+from shardforge.sql.columnar import database, keeper
 from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.txn import feed
 from tests.asynchronous import given_by
@@ -18,7 +19,7 @@ from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
 
-CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100))
+CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000))
 ROWS = 1200
 SCHEMA = (
     "CREATE TYPE mood AS ENUM ('sad', 'ok', 'glad')",
@@ -216,7 +217,7 @@ async def test_a_transaction_keeps_its_snapshot(node, session):
         assert await run(session, total) == wanted
         assert node.telemetry.columnar_queries_total == before + 3
         await run(session, "COMMIT")
-        await node.instance.columnar.close()
+        await node.instance.columnar.copy.close()
         wanted = newer
 
 
@@ -290,17 +291,6 @@ async def test_changed_tables_are_copied_anew(node, session):
 
 
 @given_by(on_node)
-async def test_a_table_whose_rows_were_counted_is_copied_behind(node, session):
-    count = "SELECT count(*) FROM sale"
-    assert await run(session, count) == [(ROWS,)]
-    assert node.telemetry.columnar_queries_total == 0
-    table = session.catalog.table(None, "sale", session.search_path)
-    await until(lambda: node.instance.columnar.has(table))
-    assert await run(session, count) == [(ROWS,)]
-    assert node.telemetry.columnar_queries_total == 1
-
-
-@given_by(on_node)
 async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     await run(session, "SELECT count(*) FROM person, sale WHERE person = person.id")
     await run(session, "UPDATE person SET born = 'infinity' WHERE id = 1")
@@ -310,9 +300,9 @@ async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     before = node.telemetry.columnar_queries_total
     assert await run(session, "SELECT count(*), count(DISTINCT note) FROM sale") == [(ROWS, 13)]
     assert node.telemetry.columnar_queries_total == before + 1, "the other columns are still there"
-    copies_made = list(node.instance.columnar._copy._copies.values())
+    copies_made = list(node.instance.columnar.copy.following.values())
     await run(session, "SELECT count(DISTINCT note) FROM sale")
-    assert list(node.instance.columnar._copy._copies.values()) == copies_made, "and are not copied for each query"
+    assert list(node.instance.columnar.copy.following.values()) == copies_made, "and are not copied for each query"
 
 
 @given_by(on_node)
@@ -326,7 +316,7 @@ async def test_a_transaction_may_write_what_duckdb_cannot_hold(node, session):
 
 @given_by(on_node)
 async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, *, monkeypatch):
-    loop, first = asyncio.get_running_loop(), copies._first
+    loop, first = asyncio.get_running_loop(), database._first
     arrived, interrupted, ends = asyncio.Event(), threading.Event(), []
 
     def late(cursor, sql):
@@ -338,7 +328,7 @@ async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, *, m
             ends.append(str(error).lower())
             raise
 
-    monkeypatch.setattr(copies, "_first", late)
+    monkeypatch.setattr(database, "_first", late)
     query = asyncio.ensure_future(run(session, "SELECT sum(amount) FROM sale"))
     await arrived.wait()
     query.cancel()
@@ -374,37 +364,16 @@ async def test_errors_are_those_of_rows(node, session, *, caplog):
 
 @given_by(on_node)
 async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, *, monkeypatch):
-    monkeypatch.setattr(copies, "FOLD_SECONDS", 0.01)
-    copy = node.instance.columnar._copy
+    copy = node.instance.columnar.copy
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
-    assert copy._database is not None
+    assert copy.is_open
     copy.lacks_space = lambda: True
-    await until(lambda: copy._database is None)
+    await until(lambda: not copy.is_open)
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
     assert node.telemetry.columnar_queries_total == 1
     copy.lacks_space = lambda: False
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
     assert node.telemetry.columnar_queries_total == 2
-
-
-@given_by(on_node)
-async def test_a_query_that_is_given_up_leaves_the_copy_to_the_next(node, session):
-    copy = node.instance.columnar._copy
-    begun, may_go_on, insert = asyncio.Event(), asyncio.Event(), copy._insert
-
-    async def slowly(*block):
-        begun.set()
-        await may_go_on.wait()
-        await insert(*block)
-
-    copy._insert = slowly
-    impatient = asyncio.ensure_future(run(session, "SELECT sum(amount) FROM sale"))
-    await begun.wait()
-    impatient.cancel()
-    await asyncio.gather(impatient, return_exceptions=True)
-    may_go_on.set()
-    table = session.catalog.table(None, "sale", session.search_path)
-    await until(lambda: node.instance.columnar.has(table))
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
@@ -442,18 +411,18 @@ async def test_a_snapshot_has_the_rows_that_came_and_went_between_two_queries(no
 
 @given_by(on_node)
 async def test_who_waited_for_a_copy_that_was_given_up_shares_the_next_one(node, session):
-    copy, count = node.instance.columnar._copy, "SELECT count(id) FROM sale"
-    begun, may_fail, write = asyncio.Event(), asyncio.Event(), copy._write
+    copy, count = node.instance.columnar.copy, "SELECT count(id) FROM sale"
+    begun, may_fail, opened = asyncio.Event(), asyncio.Event(), await copy.open()
 
     async def failing(_):
-        copy._write = write
+        del opened.write
         begun.set()
         await may_fail.wait()
         raise NotCopiedError("no room")
 
     assert await run(session, count) == [(ROWS,)]
     await run(session, "DELETE FROM sale WHERE id = 1")
-    copy._write = failing
+    opened.write = failing
     first = asyncio.ensure_future(run(session_of(node), count))
     await begun.wait()
     second = asyncio.ensure_future(run(session_of(node), count))
@@ -481,14 +450,72 @@ async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, s
         await run(session, f"ALTER TABLE sale ADD COLUMN more int DEFAULT {default}")
         assert await run(session, "SELECT sum(more) FROM sale") == [(default * ROWS,)]
         await run(session, ending)
-    assert node.telemetry.columnar_queries_total == 2
+    assert node.telemetry.columnar_queries_total == 0, "only what is committed is copied"
+    assert await run(session, "SELECT sum(more) FROM sale") == [(2 * ROWS,)]
+    assert node.telemetry.columnar_queries_total == 1
 
 
 @pytest.mark.parametrize("change", ["ALTER TABLE sale DROP COLUMN tax", "TRUNCATE sale", "DROP TABLE sale"])
+def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(monkeypatch, change):
+    async def test(node, session):
+        await run(session, "SELECT count(id) FROM sale")
+        assert node.instance.store.coordinator.feeds
+        await run(session, change)
+        await until(lambda: not node.instance.store.coordinator.feeds and not node.instance.columnar.copy.stored)
+
+    monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
+    on_node(test)
+
+
 @given_by(on_node)
-async def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(node, session, *, monkeypatch, change):
-    monkeypatch.setattr(copies, "FOLD_SECONDS", 0.01)
-    await run(session, "SELECT count(id) FROM sale")
-    assert node.instance.store.coordinator.feeds
-    await run(session, change)
-    await until(lambda: not node.instance.store.coordinator.feeds)
+async def test_columns_that_the_copy_lacks_matter_only_where_they_are_used(node, session):
+    await run(session, "ALTER TABLE sale ADD COLUMN more jsonb DEFAULT '{}', ADD COLUMN tags int[]")
+    await run(session, "UPDATE sale SET tags = ARRAY[id % 3]")
+    unused = [
+        "SELECT count(*) FROM (SELECT * FROM sale WHERE paid) q",
+        "SELECT max(id) + count(*) FROM (SELECT id, more ->> 'a', initcap(note) FROM sale ORDER BY at, id LIMIT 900) q",
+        "WITH w AS MATERIALIZED (SELECT * FROM sale) SELECT sum(a.pieces) FROM w a JOIN w b USING (id)",
+        "SELECT count(*) FROM sale a WHERE EXISTS (SELECT * FROM sale b WHERE b.person = a.id)",
+    ]
+    await same_text(unused, node, session)
+    for used, count in (
+        ("SELECT count(tags) FROM (SELECT * FROM sale) q", ROWS),
+        ("SELECT count(*) FROM (SELECT DISTINCT paid, tags FROM sale) q", 6),
+        ("SELECT count(*) FROM (SELECT paid, tags FROM sale UNION SELECT paid, tags FROM sale) q", 6),
+        ("WITH w AS MATERIALIZED (SELECT * FROM sale) SELECT count(*) FROM w WHERE more IS NULL", 0),
+    ):
+        assert await run(session, used) == [(count,)]
+    assert node.telemetry.columnar_queries_total == len(unused)
+
+
+@pytest.mark.parametrize(
+    "zone", ["Europe/Berlin", "America/Sao_Paulo", "Africa/Casablanca", "Australia/Lord_Howe", "+5"]
+)
+@given_by(on_node)
+async def test_local_times_are_those_of_rows(node, session, *, zone):
+    """The moments lie around the changes of the offset, in UTC and in local time."""
+    await run(session, f"SET TimeZone = '{zone}'")
+    await run(session, "CREATE TABLE moment (at timestamptz PRIMARY KEY)")
+    await run(
+        session,
+        """INSERT INTO moment SELECT DISTINCT hour + minutes * interval '1 minute' - micros * interval '1 microsecond'
+        FROM generate_series(timestamptz '2017-01-01', '2018-01-01', '4 hours') hour,
+          generate_series(-900, 900, 30) minutes, generate_series(0, 1) micros
+        WHERE extract(timezone FROM hour) <> extract(timezone FROM hour - interval '4 hours') OR hour = '2017-01-01'""",
+    )
+    await same_text(
+        [
+            f"SELECT at AT TIME ZONE '{zone}', (at AT TIME ZONE 'UTC') AT TIME ZONE '{zone}', at::date, at::timestamp,"
+            " extract(hour FROM at), to_char(at, 'DD HH24:MI') FROM moment ORDER BY extract(day FROM at), moment.at",
+            "SELECT date_trunc('hour', at), date_trunc('day', at), date_trunc('month', at, 'Asia/Tehran'),"
+            " at + interval '1 day 1 hour', at - interval '6 months' FROM moment ORDER BY 1, moment.at",
+        ],
+        node,
+        session,
+    )
+    await run(session, "INSERT INTO moment VALUES ('1945-06-01'), ('2077-07-07')")
+    query = "SELECT at::timestamp FROM moment ORDER BY 1"
+    found = await run(session, query)
+    await run(session, "SET shardforge.columnar = off")
+    assert found == await run(session, query)

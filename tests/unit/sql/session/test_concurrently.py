@@ -12,7 +12,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.pending import PendingCommit
-from shardforge.sql.bulk import jobs
+from shardforge.sql.bulk import jobs, sources
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.context import Ddl
@@ -102,9 +102,9 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
     await session.rollback()
     fill_run, copies, validate, wait_for = (
         by_workers._fill_run,
-        by_workers._copies,
+        by_workers.engine_copies,
         CommitProcess._validate,
-        by_workers.wait_for,
+        sources.wait_for,
     )
     under_way, copying = asyncio.Event(), asyncio.Event()
     updates: list[asyncio.Task[object]] = []
@@ -138,8 +138,8 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
         await wait_for(commit)
 
     monkeypatch.setattr(by_workers, "_fill_run", filled)
-    monkeypatch.setattr(by_workers, "_copies", copied)
-    monkeypatch.setattr(by_workers, "wait_for", waited)
+    monkeypatch.setattr(by_workers, "engine_copies", copied)
+    monkeypatch.setattr(sources, "wait_for", waited)
     await run(session, CREATE)
     await asyncio.gather(*updates)
     assert len(by_files) > 1

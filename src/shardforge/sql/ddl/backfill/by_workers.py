@@ -11,22 +11,20 @@ from contextlib import AsyncExitStack
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
-from shardforge.ids import INFINITY, Timestamp
-from shardforge.scheduler.yielding import yield_now
+from shardforge.ids import Timestamp
 from shardforge.sql.bulk.convertible import CONVERTIBLE
 from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, Sorted, Twice
+from shardforge.sql.bulk.sources import Span, applied, engine_copies, estimated_rows, local_shards
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
-from shardforge.storage.estimation import amount_of, cuts_of_span
+from shardforge.storage.estimation import cuts_of_span
 from shardforge.txn.bulk.ingest import moment
 from shardforge.txn.bulk.pieces import RefusedError
 from shardforge.txn.coordinator import Isolation, Transaction
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import wait_for
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
 
@@ -36,7 +34,6 @@ ROWS_A_WORKER: Final = 200_000
 """With so many more another worker begins, if there is one."""
 
 T = TypeVar("T")
-Span = tuple[bytes, bytes]
 
 
 def is_convertible(old: Column, new: Column) -> bool:
@@ -68,8 +65,8 @@ async def copy_by_files(
     if transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans):
         return False
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
-    for shard in _shards(ddl, spans) or ():
-        await _applied(shard, spans, timestamp)  # else the rows of a large commit just now would not count
+    for shard in local_shards(ddl.store.coordinator, spans) or ():
+        await applied(shard, spans, timestamp)  # else the rows of a large commit just now would not count
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
     parts = await _parts(ddl, old, workers_max=1 if numbered else workers.spare)
     if not parts:
@@ -79,7 +76,7 @@ async def copy_by_files(
         jobs = []
         for part in parts:
             work = await stack.enter_async_context(await workers.take())
-            copies = await _copies(ddl, old, part, timestamp, work)
+            copies = await engine_copies(ddl.store.coordinator, old, part, timestamp, work)
             if copies is None:
                 return False
             jobs.append((work, copies, part))
@@ -97,11 +94,11 @@ async def copy_by_files(
 
 async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]]:
     """The spans of a table's rows, for each worker that is worth it; none where rows are better written one by one."""
-    rows = await estimated_rows(ddl, table, enough=ROWS_A_WORKER * workers_max) or 0
+    rows = await estimated_rows(ddl.store.coordinator, table, enough=ROWS_A_WORKER * workers_max) or 0
     if rows < ROWS_MIN:
         return []
     spans, count = IndexSpace(table, table.indexes[0]).whole(), min(workers_max, max(1, rows // ROWS_A_WORKER))
-    shards = _shards(ddl, spans)
+    shards = local_shards(ddl.store.coordinator, spans)
     if count > 1 and len(spans) == 1 and shards:
         [(start, end)] = spans
         if len(shards) == 1:
@@ -122,34 +119,6 @@ async def _together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
-
-
-def _shards(ddl: Ddl, spans: Sequence[Span]) -> list[Participant] | None:
-    """The shards that hold the spans; None unless all of them are led here."""
-    router = ddl.store.coordinator.router
-    found = list(dict.fromkeys(shard for start, end in spans for shard, _, _ in router.shards_of(start, end)))
-    return found if all(shard.remote is None and shard.term for shard in found) else None
-
-
-async def estimated_rows(ddl: Ddl, table: Table, *, enough: int = INFINITY) -> int | None:
-    """About how many rows a table has, or at least `enough`. None: another node leads some of its shards."""
-    space = IndexSpace(table, table.indexes[0])
-    spans, owns, found = space.whole(), space.owner(), 0
-    for shard in _shards(ddl, spans) or ():
-        for start, end in spans:
-            found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
-            if found >= enough:
-                return found
-            await yield_now()  # a look takes some milliseconds
-    return None if _shards(ddl, spans) is None else found
-
-
-async def _applied(shard: Participant, spans: Sequence[Span], timestamp: Timestamp) -> None:
-    """Return when every commit up to a timestamp, drawn by now, is in the shard's engine."""
-    for start, end in spans:
-        for commit in shard.pending.visible_in(start, end, timestamp):  # those that begin from now on are later
-            while shard.pending.commits.get(commit.txn) is commit and commit.hides_from(timestamp):
-                await wait_for(commit)
 
 
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
@@ -196,7 +165,11 @@ async def _fill_run(
     try:
         entries = IndexSpace(table, index).whole()
         async with await workers.take() as work, moment(coordinator, entries) as now:
-            copies = None if _shards(ddl, entries) is None else await _copies(ddl, table, spans, now.timestamp, work)
+            copies = (
+                None
+                if local_shards(ddl.store.coordinator, entries) is None
+                else await engine_copies(ddl.store.coordinator, table, spans, now.timestamp, work)
+            )
             if copies is None:  # only the leader here knows what is being read here
                 raise _LedByOthersError
             numbers = (index.number,)
@@ -238,27 +211,6 @@ async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
 
 class _LedByOthersError(Exception):
     """Another node leads one of the shards."""
-
-
-async def _copies(
-    ddl: Ddl, table: Table, spans: Sequence[Span], timestamp: Timestamp, work: Work
-) -> tuple[str, ...] | None:
-    """Copies of the engines that have some rows of a table, with every commit on the table up to a timestamp."""
-    # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
-    rows = IndexSpace(table, table.indexes[0]).whole()
-    shards = _shards(ddl, spans)
-    generation = ddl.store.coordinator.router.generation
-    copies = []
-    for number, shard in enumerate(shards or ()):
-        await _applied(shard, rows, timestamp)
-        folder = work.folder / f"copy.{number}"
-        engine = shard.replica.engine
-        await work.blocking.run(lambda engine=engine, folder=folder: engine.checkpoint(folder))  # type: ignore[misc]
-        copies.append(str(folder))
-    # A shard that was split meanwhile has let go of rows.
-    if shards is None or generation != ddl.store.coordinator.router.generation or _shards(ddl, spans) != shards:
-        return None
-    return tuple(copies)
 
 
 class _Copier:

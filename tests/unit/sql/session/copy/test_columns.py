@@ -15,7 +15,7 @@ from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
 
-CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100))
+CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000))
 COLUMNS = {
     "id": ("bigint", pa.int64(), 1),
     "small": ("smallint", pa.int16(), -3),

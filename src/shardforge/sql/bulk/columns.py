@@ -1,0 +1,130 @@
+"""The job that reads a table's stored rows for the columnar copy, and writes them as Arrow files.
+
+Each row has a *fingerprint*, a hash of its key and of the timestamp of its version. A row that is no newer than the
+copy is told by its fingerprint alone. So a copy that has been away for any time learns which of its rows are still
+there, although the versions that say what became of the others are collected.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from shardforge.sql.bulk.jobs import stored_rows
+from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
+from shardforge.sql.catalog.missing import missing_values
+from shardforge.storage.rocksdb.checkpoints import open_copy
+from shardforge.storage.rows.rowblocks import matrix_of
+from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
+from shardforge.storage.rows.versions import Seen
+
+FILE_ROWS: Final = 1 << 17
+FILE_BYTES: Final = 32 << 20
+"""A file ends with so many rows or bytes, and the node takes it in while the next one is made."""
+KEPT_ROWS: Final = 1 << 20
+"""A file of fingerprints ends with so many."""
+_MIXERS: Final = (np.uint64(0xBF58_476D_1CE4_E5B9), np.uint64(0x94D0_49BB_1331_11EB))
+"""The constants of SplitMix64."""
+
+Words = npt.NDArray[np.uint64]
+
+
+class Columns:
+    """Reads stored rows."""
+
+    def __init__(self, request: ColumnsRequest) -> None:
+        table = request.table
+        self._request = request
+        self._reader = RowColumns(table.layouts, request.columns, missing_values(table))
+        self._names = [*(f"c{column}" for column in request.columns), FINGERPRINT]
+        self._copies = [open_copy(Path(copy)) for copy in request.copies]
+        self._stored = chain.from_iterable(
+            stored_rows(copy, table, request.timestamp, request.spans) for copy in self._copies
+        )
+        self._files = 0
+        self._newest = 0
+
+    def gather(self) -> Gathered:
+        """Read on until there is enough for a file."""
+        added: list[pa.RecordBatch] = []
+        kept: list[pa.RecordBatch] = []
+        done = True
+        for stored in self._stored:
+            self._newest = max(self._newest, stored.newest)
+            if not len(stored.keys):
+                continue
+            try:
+                self._take(stored, added, kept)
+            except OutOfRangeError as error:
+                return Gathered(unfit=error.column)
+            rows, size = sum(map(len, added)), sum(batch.nbytes for batch in added)
+            if rows >= FILE_ROWS or size >= FILE_BYTES or sum(map(len, kept)) >= KEPT_ROWS:
+                done = False
+                break
+        return Gathered(self._written(added), self._written(kept), self._newest, done)
+
+    def _take(self, stored: Seen, added: list[pa.RecordBatch], kept: list[pa.RecordBatch]) -> None:
+        prints, rows = fingerprints(stored.keys, stored.timestamps), stored.rows
+        is_new = stored.timestamps > np.uint64(self._request.since)
+        if not is_new.all():
+            kept.append(pa.record_batch([pa.array(prints[~is_new])], [FINGERPRINT]))
+            prints, rows = prints[is_new], rows.taken(np.flatnonzero(is_new))
+        if len(prints):
+            added.append(pa.record_batch([*self._reader.read(rows), pa.array(prints)], self._names))
+
+    def _written(self, batches: list[pa.RecordBatch]) -> str:
+        if not batches:
+            return ""
+        self._files += 1
+        path = str(Path(self._request.folder) / f"{self._files}.arrow")
+        with pa.ipc.new_file(path, batches[0].schema) as file:
+            for batch in batches:
+                file.write_batch(batch)
+        return path
+
+    def close(self) -> None:
+        """Let go of the copies."""
+        for copy in self._copies:
+            copy.engine.close()
+
+
+def fingerprints(keys: pa.Array, timestamps: Words) -> Words:
+    """A hash of each key with its timestamp. It does not depend on the other keys."""
+    found = _mixed(timestamps.copy())
+    matrix = matrix_of(keys)
+    if matrix is not None:
+        return _hashed(found, matrix)
+    _, offsets, data = keys.buffers()
+    starts = np.frombuffer(offsets, np.int32)[keys.offset : keys.offset + len(keys) + 1]
+    lengths, letters = np.diff(starts), np.frombuffer(data, np.uint8)
+    for length in np.unique(lengths).tolist():
+        places = np.flatnonzero(lengths == length)
+        found[places] = _hashed(
+            found[places], np.lib.stride_tricks.sliding_window_view(letters, length)[starts[places]]
+        )
+    return found
+
+
+def _hashed(seeds: Words, keys: npt.NDArray[np.uint8]) -> Words:
+    """Mix keys of one length into the seeds. No key is the beginning of another, so zeros may fill the last word."""
+    count, length = keys.shape
+    words = np.zeros((count, -(-length // 8)), "<u8")
+    words.view(np.uint8)[:, :length] = keys
+    for word in words.T:
+        seeds ^= word
+        _mixed(seeds)
+    return seeds
+
+
+def _mixed(words: Words) -> Words:
+    words ^= words >> np.uint64(30)
+    words *= _MIXERS[0]
+    words ^= words >> np.uint64(27)
+    words *= _MIXERS[1]
+    words ^= words >> np.uint64(31)
+    return words

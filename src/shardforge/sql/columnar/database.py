@@ -1,0 +1,300 @@
+"""The DuckDB database of the columnar copy: its file, its connections, and the threads on which it is used."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import shutil
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+
+from shardforge.config import ColumnsConfig
+from shardforge.errors import QueryError
+from shardforge.ports import Blocking
+from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
+from shardforge.sql.columnar.overlays import NotCopiedError, Overlay
+from shardforge.sql.columnar.table_copy import CATALOG, Stored, stored_tables
+from shardforge.sql.execute.spill import SpillSpace
+
+if TYPE_CHECKING:
+    import duckdb
+    import pyarrow as pa
+
+T = TypeVar("T")
+Cursor: TypeAlias = "duckdb.DuckDBPyConnection"
+
+FORMAT: Final = 1
+"""Raise it when rows get into the copy otherwise, or fingerprints change: the files of other formats are removed."""
+BATCH_ROWS = 8192
+"""Rows of a result that come at once."""
+RESULT_BYTES = 32 * 1024 * 1024
+"""So much of a result is kept in memory, the rest on disk, until all is there."""
+INTERRUPT_SECONDS = 0.01
+"""How often a cancelled query is interrupted, until it has ended."""
+READERS_KEPT: Final = 4
+_SCHEMA: Final = averages.MACROS + constant_arguments.MACROS + functions.MACROS + aggregates.MACROS + CATALOG
+_DAMAGE: Final = ("Corrupt database", "IO Error", "FATAL Error", "INTERNAL Error", "Serialization Error")
+"""DuckDB's messages have one of these in their first words when its file or its state is not to be trusted."""
+
+log = logging.getLogger("shardforge.columns")
+
+
+class Reader(NamedTuple):
+    """A connection that keeps one state of the database."""
+
+    cursor: Cursor
+    writes: int
+    """The number of writes before that state; -1 for a connection that no other query may have."""
+
+
+class Database:
+    """An open database. Made by `open`."""
+
+    def __init__(self, connection: Cursor, blocking: Blocking, directory: Path | None) -> None:
+        self.damaged = False
+        """Whether DuckDB has met an error after which nothing of it is used."""
+        self._connection = connection
+        self._blocking = blocking
+        self._directory = directory
+        self._writes = 0
+        self._idle: list[Cursor] = []
+        """Connections that keep the present state. A query that takes one needs a single trip to a thread."""
+
+    @classmethod
+    async def open(
+        cls, blocking: Blocking, directory: Path | None, config: ColumnsConfig
+    ) -> tuple[Database, dict[int, Stored]]:
+        """The database in a directory or in memory, and the tables that it has. Raises NotCopiedError."""
+        connection, stored = await _finished(blocking, partial(_open, directory, config), lambda made: made[0].close())
+        return cls(connection, blocking, directory), stored
+
+    async def close(self, *, remove: bool) -> None:
+        """Give back the memory, and with `remove` the disk space."""
+        self._idle = []
+        self._writes += 1
+        await _finished(self._blocking, partial(_close, self._connection, self._directory if remove else None))
+
+    async def run(self, call: Callable[[], T]) -> T:
+        """The result of a call on a thread, which has ended when this does, cancelled or not."""
+        return await _finished(self._blocking, partial(self._watched, call))
+
+    def _watched(self, call: Callable[[], T]) -> T:
+        try:
+            return call()
+        except Exception as error:
+            self.damaged |= any(words in str(error)[:40] for words in _DAMAGE)
+            raise
+
+    # ---- writing ---------------------------------------------------------------------------------
+
+    async def write(self, work: Callable[[Cursor], T]) -> T:
+        """Change the copy, in one transaction."""
+        with await self.begin() as cursor:
+            return await self.commit(cursor, work)
+
+    async def begin(self) -> Cursor:
+        """A connection with a transaction for changes. The caller closes it."""
+        return await self.run(lambda: self._connection.cursor().execute("BEGIN"))
+
+    async def commit(self, cursor: Cursor, work: Callable[[Cursor], T]) -> T:
+        """Do the last work of a transaction, and commit it."""
+        idle, self._idle = self._idle, []
+
+        def last() -> T:
+            with cursor:
+                for reader in idle:  # DuckDB keeps old rows for them
+                    reader.close()
+                found = work(cursor)
+                cursor.execute("COMMIT")
+                return found
+
+        try:
+            return await self.run(last)
+        finally:
+            self._writes += 1
+            self._idle = []
+
+    # ---- reading ---------------------------------------------------------------------------------
+
+    async def reader(self, overlays: Sequence[Overlay]) -> Reader:
+        """A connection that keeps the present state, under overlays. It is for one call of `answer`."""
+        writes = -1 if overlays else self._writes
+        if self._idle and not overlays:
+            return Reader(self._idle.pop(), writes)
+        return Reader(await self.run(partial(_begin, self._connection, overlays)), writes)
+
+    async def answer(
+        self, reader: Reader, sql: str, spill: SpillSpace | None
+    ) -> AsyncGenerator[pa.RecordBatch | None, None]:
+        """A single None when DuckDB has done its work, and then the result.
+
+        With `spill` the result is complete by then, and waits there if it is large.
+        Raises NotCopiedError, QueryError 53200, and what DuckDB raises.
+        """
+        cursor, reusable = reader.cursor, False
+        try:
+            begun, rest = await self._interruptible(cursor, partial(_first, cursor, sql))
+            reusable = rest is None
+            with ExitStack() as files:
+                pieces = []
+                file = files.enter_context(spill.file()) if rest and spill else None
+                while file and (batch := await self._interruptible(cursor, partial(_next, rest))) is not None:
+                    pieces.append(file.write(batch.serialize().to_pybytes()))
+                yield None
+                while begun:
+                    yield begun.popleft()
+                if file is not None:
+                    for piece in pieces:
+                        yield _read_batch(file.read((piece,))[0], rest.schema)
+                elif rest is not None:
+                    while (batch := await self._interruptible(cursor, partial(_next, rest))) is not None:
+                        yield batch
+        finally:
+            if reusable and reader.writes == self._writes and len(self._idle) < READERS_KEPT:
+                self._idle.append(cursor)
+            else:
+                await self._blocking.run(cursor.close)
+
+    async def _interruptible(self, cursor: Cursor, call: Callable[[], T]) -> T:
+        """The result of a call on a thread, which ends soon when the caller is cancelled."""
+        running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))
+        try:
+            return await asyncio.shield(running)
+        except asyncio.CancelledError:
+            while not running.done():  # DuckDB forgets an interrupt that comes before a query begins to execute
+                cursor.interrupt()
+                with suppress(asyncio.CancelledError):  # the first one is raised below
+                    await asyncio.wait([running], timeout=INTERRUPT_SECONDS)
+            await asyncio.gather(running, return_exceptions=True)
+            raise
+
+
+async def _finished(blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
+    """The result of a call on a thread. DuckDB refuses to close what is being used, so a cancel waits for its end."""
+    running = asyncio.ensure_future(blocking.run(call))
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        if unwanted is not None and not running.cancelled() and running.exception() is None:
+            unwanted(running.result())
+        raise
+
+
+# ---- on threads ----------------------------------------------------------------------------------
+
+
+def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[int, Stored]]:
+    # Most nodes never need these. They take a third of a second, in which others have their turns.
+    import duckdb
+
+    import shardforge.storage.rows.rowcolumns  # noqa: F401
+
+    try:
+        if directory is None:
+            return connect(None, config), {}
+        file = (
+            directory / f"copy-{hashlib.sha256(f'{FORMAT} {duckdb.__version__} {_SCHEMA}'.encode()).hexdigest()[:16]}"
+        )
+        if file.exists():
+            with ExitStack() as failing:
+                try:
+                    connection = failing.enter_context(connect(file, config, new=False))
+                    stored = stored_tables(connection)
+                except duckdb.Error as error:
+                    log.info("the columnar copy is made anew, as its file cannot be read: %s", type(error).__name__)
+                else:
+                    failing.pop_all()
+                    return connection, stored
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(mode=0o700, parents=True)
+        return connect(file, config), {}
+    except (duckdb.Error, OSError) as error:
+        raise NotCopiedError(str(error), "its file cannot be made") from error
+
+
+def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cursor:
+    """A connection to the database in a file, or in memory."""
+    import duckdb
+
+    settings: dict[str, Any] = {
+        "threads": config.threads_used,
+        "memory_limit": f"{config.memory_bytes // 1024}KiB",
+        "allow_unsigned_extensions": False,
+        "autoinstall_known_extensions": False,
+        "autoload_known_extensions": False,
+    }
+    if file is not None:
+        shutil.rmtree(file.with_name("spill"), ignore_errors=True)  # what a killed process left
+        settings["temp_directory"] = str(file.with_name("spill"))
+        settings["max_temp_directory_size"] = f"{config.spill_size // 1024}KiB"
+    database = duckdb.connect(":memory:" if file is None else str(file), config=settings)
+    if new:
+        database.execute(f"BEGIN; {_SCHEMA} COMMIT")
+    # It makes sum(a) + b * count(*) of sum(a + b), in which an integer out of range goes unnoticed.
+    database.execute("SET disabled_optimizers = 'aggregate_function_rewriter'")
+    database.execute("SET enable_external_access = false")
+    database.execute("SET lock_configuration = true")
+    return database
+
+
+def _close(connection: Cursor, removed: Path | None) -> None:
+    connection.close()
+    if removed is not None:
+        shutil.rmtree(removed, ignore_errors=True)
+
+
+def _begin(connection: Cursor, overlays: Sequence[Overlay]) -> Cursor:
+    cursor = connection.cursor()
+    cursor.execute("BEGIN; SELECT 1 FROM copied LIMIT 0")  # the first look at a table decides the state of all
+    if overlays:
+        ((name,),) = cursor.execute("SELECT current_database()").fetchall()
+        for overlay in overlays:
+            overlay.lay(cursor, f'"{name}"')
+    return cursor
+
+
+def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
+    """The first part of a result, and what reads the rest, if there is any."""
+    import duckdb
+
+    try:
+        reader = cursor.sql(sql).to_arrow_reader(BATCH_ROWS)
+    except duckdb.OutOfMemoryException as error:
+        raise _out_of_memory(error) from error
+    batches: deque[pa.RecordBatch] = deque()
+    size = 0
+    while size < RESULT_BYTES:
+        batch = _next(reader)
+        if batch is None:
+            return batches, None
+        batches.append(batch)
+        size += batch.nbytes
+    return batches, reader
+
+
+def _next(reader: pa.RecordBatchReader) -> pa.RecordBatch | None:
+    """The next part of a result; None: there is none. Raises NotCopiedError, QueryError 53200."""
+    try:
+        return reader.read_next_batch()
+    except StopIteration:
+        return None
+    except OSError as error:  # what DuckDB raises in the midst of a result
+        if str(error).startswith("Out of Memory"):
+            raise _out_of_memory(error) from error
+        raise NotCopiedError(str(error), "an error in DuckDB") from error
+
+
+def _read_batch(data: bytes, schema: pa.Schema) -> pa.RecordBatch:
+    import pyarrow as pa
+
+    return pa.ipc.read_record_batch(data, schema)
+
+
+def _out_of_memory(error: Exception) -> QueryError:
+    return QueryError("out of memory", "53200", detail=str(error), hint="See columns.memory.")

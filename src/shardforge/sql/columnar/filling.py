@@ -1,0 +1,199 @@
+"""Fills one table of the columnar copy with its rows as of a timestamp, in one transaction of DuckDB.
+
+A worker reads a large table from the engines' files. The node itself reads a small one, and one that has a shard
+which another node leads.
+
+A table that is in DuckDB's file already is never trusted. Its rows stay only if the worker finds their fingerprints
+among the stored rows, and the worker sends all rows that are newer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from shardforge.ids import Timestamp
+from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
+from shardforge.sql.bulk.sources import engine_copies, estimated_rows
+from shardforge.sql.bulk.workers import Work, Workers
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.columnar.database import Cursor, Database
+from shardforge.sql.columnar.overlays import NotCopiedError
+from shardforge.sql.columnar.table_copy import Stored, TableCopy
+from shardforge.txn.coordinator import Coordinator
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+WORKER_ROWS = 50_000
+"""The node reads fewer rows sooner than a worker has begun."""
+BLOCK_ROWS: Final = 60_000
+BLOCK_BYTES: Final = 32 << 20
+"""So many rows or bytes that the node has read go into DuckDB at once."""
+
+Step = Callable[[Cursor], None]
+
+
+class Filled(NamedTuple):
+    """The result of filling a table."""
+
+    stored: Stored
+    unchanged_since: Timestamp
+    """A reader whose snapshot is this or a later one, up to that of the copy, sees the same rows."""
+
+
+class ForeignRowsError(NotCopiedError):
+    """The table in DuckDB's file lacks rows that it must have: it is of another cluster or of another history."""
+
+    def __init__(self) -> None:
+        super().__init__("a copy of other rows")
+
+
+async def is_for_worker(coordinator: Coordinator, workers: Workers, table: Table) -> bool:
+    """Whether a worker can read a table, and is worth it."""
+    return workers.available and (await estimated_rows(coordinator, table, enough=WORKER_ROWS) or 0) >= WORKER_ROWS
+
+
+class Filling:
+    """One attempt. The caller keeps the versions of the timestamp."""
+
+    def __init__(self, database: Database, coordinator: Coordinator, copy: TableCopy, at: Timestamp) -> None:
+        self._database = database
+        self._coordinator = coordinator
+        self._copy = copy
+        self._at = at
+        self._space = IndexSpace(copy.table, copy.table.indexes[0])
+        self._newest = at
+
+    async def by_node(self) -> Filled:
+        """Make the table anew. Raises OutOfRangeError, and what DuckDB raises."""
+        return await self._fill(self._read_here(), Timestamp(0))
+
+    async def by_worker(self, work: Work, since: Timestamp) -> Filled:
+        """`since`: up to when the table's rows have fingerprints; 0 makes it anew.
+
+        Raises as `by_node`, and NotCopiedError, WorkerError.
+        """
+        table, spans = self._copy.table, tuple(self._space.whole())
+        copies = await engine_copies(self._coordinator, table, spans, self._at, work)
+        if copies is None:
+            raise NotCopiedError("shards that have moved")
+        columns = tuple(self._copy.columns)
+        await work.begin(ColumnsRequest(copies, table, columns, spans, since, self._at, str(work.folder)))
+        return await self._fill(self._read_by(work, since), self._at)
+
+    async def _fill(self, steps: AsyncGenerator[Step, None], read_at: Timestamp) -> Filled:
+        database = self._database
+        cursor = await database.begin()
+        try:
+            async with aclosing(steps):
+                await self._take(steps, cursor)
+            return Filled(await database.commit(cursor, partial(self._copy.note, read_at)), self._newest)
+        finally:
+            await database.run(cursor.close)
+
+    async def _take(self, steps: AsyncIterable[Step], cursor: Cursor) -> None:
+        """Do each step on a thread while the next one is being read."""
+        running: asyncio.Future[None] | None = None
+        try:
+            async for step in steps:
+                if running is not None:
+                    await running
+                running = asyncio.ensure_future(self._database.run(partial(step, cursor)))
+            if running is not None:
+                await running
+        finally:
+            if running is not None:
+                await asyncio.gather(running, return_exceptions=True)
+
+    async def _read_here(self) -> AsyncGenerator[Step, None]:
+        yield self._copy.create
+        transaction, owns = self._coordinator.begin_past(self._at), self._space.owner()
+        rows: list[bytes] = []
+        size = 0
+        try:
+            async with aclosing(transaction.scan_spans(self._space.whole())) as chunks:
+                async for chunk in chunks:
+                    found = [value for key, value in chunk if owns is None or owns(key)]
+                    rows += found
+                    size += sum(map(len, found))
+                    if len(rows) >= BLOCK_ROWS or size >= BLOCK_BYTES:
+                        yield partial(self._copy.insert, rows)
+                        rows, size = [], 0
+                    await asyncio.sleep(0.001)  # a commit is a chain of turns: each would wait for a chunk otherwise
+        finally:
+            await transaction.rollback()
+        if rows:
+            yield partial(self._copy.insert, rows)
+
+    async def _read_by(self, work: Work, since: Timestamp) -> AsyncGenerator[Step, None]:
+        from shardforge.storage.rows.rowcolumns import OutOfRangeError
+
+        copy = self._copy
+        if not since:
+            yield copy.create
+        kept: list[str] = []
+        added: list[str] = []
+        found = Gathered()
+        while not found.done:
+            found = await work.call("gather", kind=Gathered)
+            if found.unfit is not None:
+                raise OutOfRangeError(found.unfit)
+            if found.kept:
+                kept.append(found.kept)
+            if found.added and since:
+                added.append(found.added)  # they wait until the old rows are sorted out
+            elif found.added:
+                yield partial(_add, copy, found.added)
+        self._newest = Timestamp(found.newest)
+        if since:
+            yield partial(_keep_only, copy, kept)
+        for path in added:
+            yield partial(_add, copy, path)
+
+
+# ---- on threads ----------------------------------------------------------------------------------
+
+
+def _mapped(path: str) -> pa.Table:
+    """The contents of a worker's file, which is removed. They stay on disk until they are let go."""
+    import pyarrow as pa
+
+    try:
+        with pa.memory_map(path) as file:
+            return pa.ipc.open_file(file).read_all()
+    except (OSError, pa.ArrowException) as error:
+        raise NotCopiedError("a worker's file that cannot be read") from error
+    finally:
+        with suppress(OSError):  # it goes with the worker's folder then
+            Path(path).unlink()
+
+
+def _add(copy: TableCopy, path: str, cursor: Cursor) -> None:
+    copy.insert_block(_mapped(path), cursor)
+
+
+def _keep_only(copy: TableCopy, paths: Sequence[str], cursor: Cursor) -> None:
+    """Remove all rows but those with the fingerprints in some files. Raises ForeignRowsError if one is missing."""
+    import pyarrow as pa
+
+    if not paths:
+        copy.create(cursor)
+        return
+
+    def digest(table: str) -> tuple[object, ...]:
+        return cursor.execute(f"SELECT count({FINGERPRINT}), bit_xor({FINGERPRINT}) FROM {table}").fetchall()[0]
+
+    cursor.register("kept", pa.concat_tables([_mapped(path) for path in paths]))
+    cursor.execute(f"DELETE FROM {copy.name} WHERE {FINGERPRINT} IS NULL")
+    wanted = digest("kept")
+    if digest(copy.name) != wanted:
+        cursor.execute(f"DELETE FROM {copy.name} WHERE {FINGERPRINT} NOT IN (SELECT {FINGERPRINT} FROM kept)")
+        if digest(copy.name) != wanted:
+            raise ForeignRowsError
+    cursor.unregister("kept")

@@ -1,0 +1,165 @@
+"""The background work of the columnar copy: it copies large tables before anybody asks, and lets others rest or go.
+
+While nothing is committed, it only compares two numbers now and then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ports import Clock
+from shardforge.sql.bulk.sources import estimated_rows
+from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.layout import number_of
+from shardforge.sql.columnar.overlays import NotCopiedError, logged
+from shardforge.sql.columnar.table_copy import definition_of
+from shardforge.sql.execute.usage import Usage
+
+AHEAD_ROWS = 100_000
+"""A table of so many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
+TICK_SECONDS = 0.25
+"""The node is quiet when nothing was committed for so long, and no transaction is open."""
+FOLD_SECONDS = 10.0
+"""After a commit, tables are folded within this time, so that old versions of their rows can go."""
+ASKED_SECONDS = 3600.0
+"""For so long after a query has asked for a table, it follows whatever that costs."""
+UNASKED_CHANGES: Final = 1000
+"""A table that nobody has asked for rests when it has more changes than this between two folds."""
+_ROW_BYTES_MIN: Final = 8
+
+log = logging.getLogger("shardforge.columns")
+
+
+class Keeper:
+    """Looks after the copy of one leader term."""
+
+    def __init__(self, copy: ColumnarCopy, catalog: CatalogStore, workers: Workers, usage: Usage, clock: Clock) -> None:
+        self._copy = copy
+        self._catalog = catalog
+        self._coordinator = catalog.coordinator
+        self._workers = workers
+        self._usage = usage
+        self._clock = clock
+        self._looked: dict[int, int] = {}
+        """For each table that was looked at: how many rows had been inserted by then."""
+        self._ahead: asyncio.Task[None] | None = None
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        copy, coordinator = self._copy, self._coordinator
+        if copy.directory is not None and copy.directory.exists():
+            self._ahead = asyncio.create_task(self._resume(), name="columnar copy")
+        before = folded = coordinator.answered
+        surveyed, fold_at, was_quiet = -1, copy.now() + FOLD_SECONDS, False
+        try:
+            while True:
+                await self._clock.sleep(TICK_SECONDS)
+                if copy.is_open and (copy.damaged or copy.lacks_space()):
+                    await self._give_up()
+                    surveyed = -1
+                last = coordinator.answered
+                quiet, before = last == before, last
+                was_quiet |= quiet
+                due = copy.now() >= fold_at
+                # A node that has begun to lead copies its tables however busy it is.
+                if last != surveyed and ((quiet and not coordinator.active) or (due and (quiet or surveyed < 0))):
+                    surveyed = last if self._begin_survey() else surveyed
+                if due:
+                    if last != folded:
+                        await self._fold(busy=not was_quiet)
+                    folded, fold_at, was_quiet = last, copy.now() + FOLD_SECONDS, False
+        finally:
+            await self._stop_survey()
+
+    async def _give_up(self) -> None:
+        why = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
+        log.info("the columnar copy is given up, because %s", why)
+        await self._stop_survey()
+        await self._copy.close(remove=True)
+        self._looked.clear()
+
+    def _tables(self) -> dict[int, Table]:
+        databases = (self._catalog.current(database.name) for database in self._catalog.databases())
+        return {number_of(table): table for database in databases for table in database.tables() if table.indexes}
+
+    # ---- following -------------------------------------------------------------------------------
+
+    async def _fold(self, *, busy: bool) -> None:
+        """Fold the tables, or let them rest: each that follows costs every commit a moment."""
+        copy = self._copy
+        await self._drop_outdated()
+        for number, one in list(copy.following.items()):
+            backlog = copy.backlog(one.table)
+            if copy.now() - copy.asked_at.get(number, -ASKED_SECONDS) < ASKED_SECONDS:
+                if backlog is None or not await copy.catch_up(number):
+                    await copy.rest(number)
+            elif busy or backlog is None or backlog > UNASKED_CHANGES:
+                await copy.rest(number)
+            else:
+                await copy.catch_up(number)
+
+    async def _drop_outdated(self) -> None:
+        """Remove the tables that were dropped, rewritten or defined anew."""
+        if self._copy.stored:
+            tables = self._tables()
+            for number, stored in list(self._copy.stored.items()):
+                if number not in tables or definition_of(tables[number]) != stored.definition:
+                    await self._copy.drop(number)
+                    self._looked.pop(number, None)
+
+    # ---- copying ahead ---------------------------------------------------------------------------
+
+    async def _resume(self) -> None:
+        """Take up what an earlier leader term has left, the largest table first."""
+        copy = self._copy
+        try:
+            await asyncio.gather(copy.open(), self._workers.warm())
+        except (DatabaseError, NotCopiedError) as error:
+            log.info("the columnar copy is not opened: %s", logged(error))
+            return
+        await self._drop_outdated()
+        await self._survey()
+
+    def _begin_survey(self) -> bool:
+        if self._ahead is not None and not self._ahead.done():
+            return False
+        shards = self._coordinator.router.shards
+        if not all(shard.local for shard in shards) or (
+            sum(shard.replica.size_bytes for shard in shards) >= AHEAD_ROWS * _ROW_BYTES_MIN
+        ):
+            self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
+        return True
+
+    async def _stop_survey(self) -> None:
+        if self._ahead is not None:
+            self._ahead.cancel()
+            await asyncio.gather(self._ahead, return_exceptions=True)
+
+    async def _survey(self) -> None:
+        """Copy the large tables that are new or have grown much, one after the other."""
+        tables = self._tables()
+        self._looked = {number: count for number, count in self._looked.items() if number in tables}
+        for number, table in tables.items():
+            counts = self._usage.counts.get(table.id)
+            inserted = 0 if counts is None else counts.inserted
+            if table.temporary_session or inserted - self._looked.get(number, -AHEAD_ROWS) < AHEAD_ROWS // 2:
+                continue
+            self._looked[number] = inserted
+            if self._copy.backlog(table) is None and await self._is_large(table):
+                task = self._copy.prepare(table)
+                if task is not None:
+                    await asyncio.wait([task])
+
+    async def _is_large(self, table: Table) -> bool:
+        try:
+            rows = await estimated_rows(self._coordinator, table, enough=AHEAD_ROWS)
+        except DatabaseError as error:
+            log.debug("the size of table %s is not known: %s", table.name, logged(error))
+            return False
+        return (self._copy.rows_of(table) if rows is None else rows) >= AHEAD_ROWS

@@ -1,0 +1,106 @@
+"""Time zones in DuckDB's SQL. The offsets are written out from our own rules, so DuckDB's zones play no part.
+
+Time is cut into buckets of some weeks, each with at most one change of the offset. One list gives a number for each
+bucket which, added to a moment's second and shifted, is the place of the moment's offset in a second list.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from functools import lru_cache
+from itertools import pairwise
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.columnar.values import UnfitError
+from shardforge.sql.functions.datetime.zone import find_named_zone
+from shardforge.sql.types.datetime import timezone as tz
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_USECS, USECS_PER_SECOND
+
+END: Final = 600 << 22
+"""A second of the year 2049. Rows answer a query that meets a later moment, or one before 1970."""
+_STEP: Final = 4 * 86_400
+"""No zone has changed its offset twice within so many seconds since 1970."""
+TEXT_MAX: Final = 60_000
+"""The SQL of a moment is written out four times, and may hold such lists itself."""
+_BUCKET_BITS: Final = (22, 21, 20, 19)
+
+Changes = list[tuple[int, int]]
+"""(Unix second, offset from then on); the first is from before the beginning."""
+
+
+def named_zone(name: object) -> tz.Zone:
+    """The zone of AT TIME ZONE. Raises UnfitError."""
+    if not isinstance(name, str):
+        raise UnfitError("a time zone that is not constant")
+    if not isinstance(tz.abbreviation_offset(name), int | None):
+        raise UnfitError("an abbreviation of a time zone whose meaning has changed")
+    try:
+        return find_named_zone(name)
+    except QueryError:
+        raise UnfitError("an unknown time zone") from None  # that is told with the first row
+
+
+def local_time(zone: tz.Zone, moment: str) -> str:
+    """The local time at a moment in UTC."""
+    return _shifted(zone, moment, "+", moment, of_local=False)
+
+
+def utc_time(zone: tz.Zone, local: str) -> str:
+    """The moment of a local time: in a gap by the offset before it, where it is ambiguous by the one after."""
+    return _shifted(zone, local, "-", local, of_local=True)
+
+
+def utc_time_as_at(zone: tz.Zone, local: str, moment: str) -> str:
+    """The moment of a local time, by the offset at another moment."""
+    return _shifted(zone, local, "-", moment, of_local=False)
+
+
+def _shifted(zone: tz.Zone, time: str, sign: str, at: str, *, of_local: bool) -> str:
+    if zone.fixed_offset == 0:
+        return time
+    if zone.fixed_offset is not None:
+        return f"in_calendar({time} {sign} to_seconds({zone.fixed_offset}))"
+    if len(at) > TEXT_MAX:
+        raise UnfitError("time zones that are applied one after the other")
+    bits, numbers, offsets = _lists(zone.name, of_local)
+    second = f"(epoch_us({at}) // {USECS_PER_SECOND})"
+    offset = f"{offsets}[({numbers}[({second} >> {bits}) + 1] + {second}) >> {bits}]"
+    outside = f"CASE WHEN epoch_us({at}) NOT BETWEEN 0 AND {END * USECS_PER_SECOND - 1} THEN error('far') ELSE 0 END"
+    return f"make_timestamp(epoch_us({time}) {sign} {offset}::BIGINT * {USECS_PER_SECOND} + {outside})"
+
+
+@lru_cache(maxsize=64)
+def _lists(name: str, of_local: bool) -> tuple[int, str, str]:
+    """The bits of a bucket, and both lists. A list in a text is one constant to DuckDB, and quick to read."""
+    changes = _changes(name)
+    starts = [second + offset * of_local for second, offset in changes[1:]]
+    bits = next((bits for bits in _BUCKET_BITS if all(a >> bits < b >> bits for a, b in pairwise(starts))), None)
+    if bits is None:
+        raise UnfitError("a time zone that changes often")
+    numbers = []
+    for start in range(0, END, 1 << bits):
+        place = bisect_right(starts, start)
+        until = min([start + (1 << bits), *starts[place : place + 1]])
+        numbers.append(((place + 2) << bits) - until)  # lists count from 1, and the sum carries at `until`
+    return bits, f"('{numbers}'::BIGINT[])", f"('{[offset for _, offset in changes]}'::INTEGER[])"
+
+
+@lru_cache(maxsize=64)
+def _changes(name: str) -> Changes:
+    zone = tz.require_zone(name)
+
+    def offset_at(second: int) -> int:
+        return zone.offset_at(second * USECS_PER_SECOND + UNIX_EPOCH_USECS)
+
+    found = [(-2 * _STEP, offset_at(-2 * _STEP))]
+    for second in each(range(-_STEP, END + 3 * _STEP, _STEP)):
+        before = found[-1][1]
+        if offset_at(second) != before:
+            low, high = second - _STEP, second
+            while high - low > 1:
+                middle = (low + high) // 2
+                low, high = (middle, high) if offset_at(middle) == before else (low, middle)
+            found.append((high, offset_at(high)))
+    return found

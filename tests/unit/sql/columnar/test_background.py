@@ -1,0 +1,223 @@
+"""The columnar copy is made in the background, outlives the node, and is never trusted when it comes back."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+
+import pyarrow as pa
+import pytest
+from numpy import array, uint64
+
+from shardforge.sql.bulk.columns import fingerprints
+from shardforge.sql.bulk.workers import InPlace, Workers
+from shardforge.sql.columnar import filling, keeper
+from shardforge.sql.columnar.table_copy import TableCopy
+from shardforge.txn import feed
+from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.peers import run as run_on
+from tests.peers import until
+
+ROWS = 3000
+REPORT = "SELECT count(*), sum(id), sum(amount), min(note) FROM sale"
+LOAD = (
+    "CREATE TABLE sale (id int PRIMARY KEY, amount bigint, note text, more jsonb)",
+    f"INSERT INTO sale SELECT g, g % 97, 'note ' || g, '1' FROM generate_series(1, {ROWS}) g",
+)
+
+
+@pytest.fixture(autouse=True)
+def inserted(monkeypatch):
+    """The sizes of the blocks that go into the copy. Tables of these tests count as large."""
+    sizes, insert_block = [], TableCopy.insert_block
+
+    def noted(copy, block, cursor):
+        sizes.append(len(block))
+        insert_block(copy, block, cursor)
+
+    monkeypatch.setattr(TableCopy, "insert_block", noted)
+    monkeypatch.setattr(Workers, "_started", lambda _: InPlace())
+    monkeypatch.setattr(filling, "WORKER_ROWS", 1000)
+    monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
+    return sizes
+
+
+def on_node(test, directory=None, **settings):
+    config = replace(MEMORY, columns=replace(MEMORY.columns, **{"rows_min": 100, "wait_ms": 60_000, **settings}))
+    if directory is not None:
+        config = replace(
+            config,
+            cluster=replace(config.cluster, data_directory=str(directory)),
+            storage=replace(config.storage, engine="rocksdb"),
+        )
+
+    async def whole():
+        async with running_node(config) as node:
+            await test(node, session_of(node))
+
+    run_on("uvloop", whole)
+
+
+def doing(*statements):
+    async def test(_, session):
+        for statement in statements:
+            await run(session, statement)
+
+    return test
+
+
+async def columns_agree(node, session):
+    before = node.telemetry.columnar_queries_total
+    found = await run(session, REPORT)
+    assert node.telemetry.columnar_queries_total == before + 1
+    await run(session, "SET shardforge.columnar = off")
+    assert found == await run(session, REPORT)
+    await run(session, "SET shardforge.columnar = on")
+
+
+def test_rows_answer_while_the_table_is_being_copied(monkeypatch):
+    may_go_on, by_worker = asyncio.Event(), filling.Filling.by_worker
+
+    async def held(*arguments):
+        await may_go_on.wait()
+        return await by_worker(*arguments)
+
+    async def test(node, session):
+        await doing(*LOAD)(node, session)
+        assert (await run(session, REPORT))[0][0] == ROWS
+        assert await run(session, "SELECT count(*) FROM sale") == [(ROWS,)]
+        assert node.telemetry.columnar_queries_total == 0
+        await run(session, "DELETE FROM sale WHERE id < 10")
+        may_go_on.set()
+        await until(lambda: node.instance.columnar.copy.following)
+        await columns_agree(node, session)
+
+    monkeypatch.setattr(filling.Filling, "by_worker", held)
+    on_node(test, wait_ms=0)
+
+
+def test_a_large_table_is_copied_unasked_and_rests_when_much_changes(monkeypatch, inserted):
+    async def test(node, session):
+        copy = node.instance.columnar.copy
+        await doing(*LOAD, "CREATE TABLE small AS SELECT 1 id")(node, session)
+        await until(lambda: copy.following)
+        await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
+        await until(lambda: not node.instance.store.coordinator.feeds)
+        assert inserted == [ROWS]
+        await columns_agree(node, session)
+        assert inserted == [ROWS, 1500]
+
+    monkeypatch.setattr(keeper, "AHEAD_ROWS", 1000)
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.05)
+    on_node(test)
+
+
+def test_an_idle_node_draws_no_timestamp_for_the_copy(monkeypatch):
+    ticks = []
+
+    async def test(node, session):
+        await doing(*LOAD, REPORT, "DELETE FROM sale WHERE id = 1")(node, session)
+        copy, coordinator = node.instance.columnar.copy, node.instance.store.coordinator
+        await until(lambda: [one.rows for one in copy.following.values()] == [ROWS - 1])
+        copy.lacks_space = lambda: ticks.append(1)
+        await until(lambda: len(ticks) > 3)
+        position = [one.changes.since for one in copy.following.values()]
+        await until(lambda: len(ticks) > 10)
+        assert position == [one.changes.since for one in copy.following.values()]
+        assert position[0] >= coordinator.answered, "no garbage is kept for it"
+
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
+    on_node(test)
+
+
+def test_a_snapshot_reads_a_copy_that_is_younger_unless_rows_have_changed():
+    async def test(node, session):
+        other = session_of(node)
+        await doing(*LOAD)(node, session)
+        for change, by_columns in (("SELECT 1", 1), ("DELETE FROM sale WHERE id = 7", 0)):
+            await node.instance.columnar.copy.close()
+            await doing("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM sale WHERE id = 1")(node, session)
+            await run(other, change)
+            before = node.telemetry.columnar_queries_total
+            assert (await run(session, REPORT))[0][0] == ROWS
+            assert node.telemetry.columnar_queries_total == before + by_columns
+            await run(session, "COMMIT")
+
+    on_node(test)
+
+
+def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, inserted):
+    monkeypatch.setattr(feed, "HINTS_MAX", 50)
+    changes = ("UPDATE sale SET amount = 1 WHERE id <= 200", "DELETE FROM sale WHERE id % 10 = 0")
+
+    async def test(node, session):
+        await doing(*LOAD, REPORT, *changes)(node, session)
+        await columns_agree(node, session)
+
+    on_node(test)
+    assert inserted == [ROWS, 180]
+
+
+def test_after_a_restart_only_what_has_changed_is_copied(tmp_path, inserted):
+    on_node(doing(*LOAD, REPORT, "UPDATE sale SET amount = 5 WHERE id <= 3", REPORT), tmp_path)
+
+    async def unseen(node, session):
+        await doing("DELETE FROM sale WHERE id BETWEEN 3 AND 50", "INSERT INTO sale VALUES (0, 7)")(node, session)
+        garbage = node.instance.store.garbage
+        garbage.horizon = lambda **_: node.instance.store.oracle.last
+        for shard in node.instance.store.participants:
+            await garbage.sweep(shard)
+        assert garbage.collected >= 2 * 48, "nothing tells of the deleted rows any more"
+
+    on_node(unseen, tmp_path, enabled=False)
+    inserted.clear()
+    on_node(columns_agree, tmp_path)
+    assert inserted == [3]
+    on_node(columns_agree, tmp_path)
+    assert inserted == [3]
+
+
+@pytest.mark.parametrize("age", ["older", "younger"])
+def test_the_copy_of_another_cluster_is_made_anew(tmp_path, age):
+    order = ["ours", "theirs"] if age == "younger" else ["theirs", "ours"]
+    for number, name in enumerate(order):
+        on_node(doing(LOAD[0], LOAD[1].replace("97", str(7 + number)), REPORT), tmp_path / name)
+    shutil.rmtree(tmp_path / "ours/columns")
+    shutil.copytree(tmp_path / "theirs/columns", tmp_path / "ours/columns")
+    on_node(columns_agree, tmp_path / "ours")
+
+
+def test_a_copy_that_is_ahead_of_restored_shards_or_of_another_definition_is_made_anew(tmp_path):
+    data, saved = tmp_path / "data", tmp_path / "saved"
+    on_node(doing(*LOAD), data)
+    shutil.copytree(data, saved)
+    on_node(doing("UPDATE sale SET amount = 0 WHERE id < 99", REPORT), data)
+    shutil.copytree(data / "columns", saved / "columns")
+    on_node(columns_agree, saved)
+    on_node(doing("ALTER TABLE sale DROP amount, ADD amount bigint DEFAULT 3"), saved, enabled=False)
+    on_node(columns_agree, saved)
+
+
+@pytest.mark.parametrize("start", [0.0, 0.5])
+def test_a_damaged_file_is_thrown_away(tmp_path, inserted, start):
+    async def test(node, session):
+        for _ in range(2):  # the damage is met when the file is opened, compared or read
+            assert (await run(session, REPORT))[0][:2] == (ROWS, ROWS * (ROWS + 1) // 2)
+            await until(lambda: not node.instance.columnar.copy.damaged)
+        await columns_agree(node, session)
+
+    on_node(doing(*LOAD, REPORT), tmp_path)
+    (file,) = (tmp_path / "columns").glob("copy-*")
+    data = bytearray(file.read_bytes())
+    for at in range(int(len(data) * start), len(data), 1000):
+        data[at] ^= 1
+    file.write_bytes(data)
+    on_node(test, tmp_path)
+    assert inserted == [ROWS, ROWS]
+
+
+def test_a_fingerprint_depends_on_the_key_and_the_timestamp_alone():
+    keys = [b"a\0", b"b\0", b"a longer key\0", b"a longer kez\0", b"a\0"]
+    times = array([5, 5, 5, 5, 6], uint64)
+    together = fingerprints(pa.array([b"x", *keys])[1:], times).tolist()
+    assert together == [fingerprints(pa.array([key]), times[at : at + 1])[0] for at, key in enumerate(keys)]
+    assert len(set(together)) == len(keys)
