@@ -7,8 +7,8 @@
     h <bucket:2> ffffffff 00000000 <digest:32>       records of commit keys, spread by their digest
 
 A column is a marker byte (null or not; markers alone place NULLs) and a payload whose byte order is
-PostgreSQL's value order; a descending payload is complemented. Keys are never decoded: rows hold all
-their columns, and an index entry's value is the row's key.
+PostgreSQL's value order; a descending payload is complemented. Rows hold all their columns, and an index
+entry's value is the row's key. Only index-only scans read values from keys (`storage.rows.key_columns`).
 
 Invariants, held by property tests: key order is value order for each type, ascending and descending;
 equal values have equal keys (numeric 1.0 = 1.00, char(n) without trailing blanks, -0.0 = 0.0); no

@@ -6,11 +6,14 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from itertools import chain
-from typing import Any, get_args
+from operator import is_not
+from typing import Any, TypeVar, cast, get_args
 
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
+
+T = TypeVar("T")
 
 EXPRESSIONS: tuple[type, ...] = (
     *get_args(tree.Expression),
@@ -145,6 +148,29 @@ def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
         if after is not before:
             updates[name] = after
     return replace(value, **updates) if updates else value
+
+
+def transformed(value: T, change: Callable[[Any], Any]) -> T:
+    """Any part of a tree with each node replaced by `change(node)`, as `rewrite` does, but in relations too."""
+    kind: Any = type(value)
+    if kind is tuple:
+        before: Any = value
+        items = tuple([transformed(item, change) for some in parts(before) for item in some])
+        return cast("T", items) if any(map(is_not, items, before)) else value
+    if kind not in _BRANCHES:
+        _BRANCHES[kind] = _branches(kind)
+    names = _BRANCHES[kind]
+    if names is None:
+        return value
+    yield_point()
+    changed: T | None = change(value)
+    if changed is not None:
+        return changed
+    updates = {}
+    for name in names:
+        if (inner := getattr(value, name)) is not None and (new := transformed(inner, change)) is not inner:
+            updates[name] = new
+    return cast("T", replace(cast("Any", value), **updates)) if updates else value
 
 
 def conjuncts(condition: Expression | None) -> list[Expression]:

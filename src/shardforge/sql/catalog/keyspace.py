@@ -26,6 +26,7 @@ from shardforge.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end,
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
+from shardforge.storage.rows.key_columns import forms_of
 from shardforge.storedtypes import kind_of
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -46,6 +47,8 @@ class Limit(NamedTuple):
     inclusive: bool
     of_right: bool = False
     """Whether the limit is on the right edge of a shape instead of the left. Limits of shapes are numbers."""
+    more: tuple[Any, ...] = ()
+    """The values of the following columns, which have the same direction. None of them is NULL."""
 
 
 def column_of(table: Table, attnum: int) -> Column:
@@ -158,13 +161,15 @@ class IndexSpace:
         shard: Values | None = None,
         *,
         not_null: bool = False,
+        finds_null: bool = False,
     ) -> list[Span]:
         """The spans of entries whose first columns equal `equal` and whose next column is within the limits.
 
         `shard` are the shard key's values, if known. `not_null` leaves out NULLs of the next column. One span for each
-        bucket of a hash index unless `equal` has all its columns; each is in index order.
+        bucket of a hash index unless `equal` has all its columns; each is in index order. A NULL in `equal` finds
+        nothing, unless it `finds_null`.
         """
-        if None in equal:
+        if None in equal and not finds_null:
             return []
         if self._has_shapes:
             limits = self._limits(equal, low, high)
@@ -241,17 +246,19 @@ class IndexSpace:
         if following is None or (low is None and high is None and not not_null):
             return base, prefix_end(base) if base else None
         column = self.columns[following]
-        encode = keys.key_encoder([column])
         if column[1]:
             low, high = high, low
         start, end = base + _VALUES_START, base + _VALUES_END
         if low is not None:
-            bound = base + encode([low.value])
+            bound = base + self._encoded(following, low)
             start = bound if low.inclusive else prefix_end(bound)
         if high is not None:
-            bound = base + encode([high.value])
+            bound = base + self._encoded(following, high)
             end = prefix_end(bound) if high.inclusive else bound
         return start, end
+
+    def _encoded(self, place: int, limit: Limit) -> bytes:
+        return keys.key_encoder(self.columns[place : place + 1 + len(limit.more)])([limit.value, *limit.more])
 
     def whole(self) -> list[Span]:
         """Every entry of the index. Of a colocated one: everything with a shard key, to be sorted out by `owns`."""
@@ -262,6 +269,23 @@ class IndexSpace:
     def order_prefix(self) -> int:
         """The number of leading bytes to skip so that keys sort in index order across spans."""
         return 3 if self.kind == "hash" else 0
+
+    # ---- values in keys --------------------------------------------------------------------------
+
+    def told(self) -> list[tuple[int, int]]:
+        """The first columns of its keys that can be read back, as (attnum or -1, form in `key_columns`)."""
+        if self.kind == "colocated" or self.index.inverted:
+            return []
+        return [(p.column_id or -1, form) for p, form in zip(self.index.columns, forms_of(self.columns), strict=False)]
+
+    def columns_at(self) -> int:
+        """The offset in a key at which those columns begin."""
+        return len(hash_prefix(0, 0, 0) if self.kind == "hash" else range_prefix(0, 0))
+
+    def tells(self, attnums: Iterable[int]) -> bool:
+        """Whether an entry has the values of these columns, in its own key or in its row's. 0 is the row's key."""
+        told = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
+        return set(attnums) <= {0, *(attnum for attnum, _ in told if attnum > 0)}
 
     # ---- sorting out -----------------------------------------------------------------------------
 

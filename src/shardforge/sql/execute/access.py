@@ -11,7 +11,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit, Span
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.plan.nodes import Access, Bound, Match
+from shardforge.sql.plan.accesses import Access, Bound, Match
 
 Pair: TypeAlias = tuple[bytes, bytes]
 Pairs: TypeAlias = list[Pair]
@@ -32,7 +32,11 @@ class AccessReader:
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
         self.owns = self.space.owner() if access.whole else None
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
-        self.single = access.point and not any(match.many for match in access.equal)
+        self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
+        self.single = access.single
+        self.read = 0
+        """The entries that it has read so far. EXPLAIN ANALYZE shows them, and has readers of its own."""
+        self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
         places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
         self._parameters = places if len(places) == len(access.equal) else None
@@ -55,7 +59,16 @@ class AccessReader:
         if bound is None:
             return None
         function, inclusive, of_right = compile_expression(bound.expression, layout), bound.inclusive, bound.of_right
-        return lambda row, ctx: Limit(function(row, ctx), inclusive, of_right)
+        if not bound.more:
+            return lambda row, ctx: Limit(function(row, ctx), inclusive, of_right)
+        more = [compile_expression(value, layout) for value in bound.more]
+
+        def limit(row: Any, ctx: Any) -> Limit:
+            values = [value(row, ctx) for value in more]
+            known = values[: values.index(None)] if None in values else values  # the columns before a NULL may decide
+            return Limit(function(row, ctx), inclusive, False, tuple(known))
+
+        return limit
 
     def _shard_values(self, row: Any, ctx: Any) -> list[Any] | None:
         return None if self._shard is None else [value(row, ctx) for value in self._shard]
@@ -89,8 +102,8 @@ class AccessReader:
 
     def _combinations(self, row: Any, ctx: Any) -> list[tuple[Any, ...]]:
         lists = [
-            match(row, ctx) if many else (match(row, ctx),)
-            for match, (_, many) in zip(self._matches, self.access.equal, strict=True)
+            function(row, ctx) if match.many else (function(row, ctx),)
+            for function, match in zip(self._matches, self.access.equal, strict=True)
         ]
         return list(product(*lists))
 
@@ -108,4 +121,6 @@ class AccessReader:
         high = None if self._high is None else self._high(row, ctx)
         if (low is not None and low.value is None) or (high is not None and high.value is None):
             return []
-        return self.space.spans(values, low, high, self._shard_values(row, ctx))
+        if None in values and sum([value is None for value in values]) > self._nulls:
+            return []
+        return self.space.spans(values, low, high, self._shard_values(row, ctx), finds_null=True)

@@ -18,12 +18,19 @@ from shardforge.sql.execute import (
     sorting,
     windows,
 )
+from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.adaptive.branches import Branch, Parameter
+from shardforge.sql.execute.adaptive.choice import Choice
+from shardforge.sql.execute.adaptive.join import AdaptiveJoin
+from shardforge.sql.execute.adaptive.race import Race, Rival
 from shardforge.sql.execute.catalog_scans import VirtualScan
 from shardforge.sql.execute.dml.change import compile_change, table_change
 from shardforge.sql.execute.dml.merge import Merge
+from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.nearest import NearestRows
 from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.ties import ByTies, Stretch
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
 
@@ -37,6 +44,7 @@ class Compiler:
         self._wrap = wrap
         self._given: Operator | None = None
         self._made: list[Operator] = []
+        self.scans: list[scans.TableScanOperator] = []
 
     def compile_over(self, node: Node, given: Operator) -> Operator:
         """The operators of a plan over rows that `given` yields."""
@@ -61,7 +69,7 @@ class Compiler:
     def _sources(self, node: Node) -> Operator | None:
         match node:
             case nodes.TableScan():
-                return scans.TableScanOperator(node)
+                return self._scan(node)
             case nodes.NearestScan():
                 return NearestRows(node)
             case nodes.VirtualTableScan():
@@ -143,16 +151,53 @@ class Compiler:
                 )
             case nodes.IndexJoin(kind=kind, columns=columns, scan=scan, condition=condition):
                 left = self.compile(node.left)
-                right = scans.TableScanOperator(scan, left.layout)
-                return IndexJoin(kind, columns, left, right, condition)
+                look_ups = IndexJoin(kind, columns, left, self._scan(scan, left.layout), condition)
+                return look_ups if node.hashed is None else self._adaptive_join(look_ups, kind, node.hashed)
             case nodes.Aggregate(columns=columns, input=nodes.TableScan() as scan) if counting.counts_rows(node):
-                source = scans.TableScanOperator(scan)
+                source = self._scan(scan)
                 if source.access.owns is None:
                     return counting.CountRows(columns, source)
+        return self._adaptive(node)
+
+    def _scan(self, node: nodes.TableScan, layout: Layout | None = None) -> scans.TableScanOperator:
+        scan = scans.TableScanOperator(node, layout)
+        self.scans.append(scan)
+        return scan
+
+    def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
+        lefts = operators.GivenRows(look_ups.left.columns)  # the real ones have begun, and must not be narrowed
+        right = self.compile(hashed.right)
+        hashing = joins.HashJoin(
+            kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition
+        )
+        return AdaptiveJoin(look_ups, hashing, hashed.after)
+
+    def _adaptive(self, node: Node) -> Operator:
+        match node:
+            case nodes.Race(scan=scan, key=key, counts_first=counts_first):
+                rivals = [
+                    Rival(AccessReader(scan.table, rival.access, {}), self.compile(rival.plan), rival.pace)
+                    for rival in node.rivals
+                ]
+                return Race(self._scan(scan), rivals, key, counts_first)
+            case nodes.Choice(plans=plans, top=top, budget=budget):
+                return Choice([self.compile(plan) for plan in plans], node.sorting, sorting.compiled_top(top), budget)
+            case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
+                return Branch(guard, self.compile(then), self.compile(otherwise))
+            case nodes.Parameter(input=inner, value=value):
+                return Parameter(self.compile(inner), self.compile(value))
         return self._groups(node)
 
     def _groups(self, node: Node) -> Operator:
         match node:
+            case nodes.TieSort(input=inner, keys=keys, presorted=presorted):
+                stretch = Stretch(inner.columns)
+                first = [key.expression for key in keys[:presorted]]
+                return ByTies(self.compile(inner), first, stretch, sorting.Sort(stretch, keys[presorted:], None))
+            case nodes.Aggregate(input=inner) if node.presorted:
+                stretch = Stretch(inner.columns)
+                grouping = aggregation.Aggregate(node.columns, stretch, node.keys, node.calls, None, ())
+                return ByTies(self.compile(inner), node.presorted, stretch, grouping)
             case nodes.Aggregate():
                 return aggregation.Aggregate(
                     node.columns, self.compile(node.input), node.keys, node.calls, node.sets, node.grouping

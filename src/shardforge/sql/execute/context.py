@@ -73,6 +73,10 @@ class ManyRowsError(Exception):
     """A query has read so many rows that columns answer it sooner. It has given out none yet."""
 
 
+class OverBudgetError(Exception):
+    """One of two rival plans has read all the rows that its turn allows. It has given out none."""
+
+
 class ExecContext:
     """One session's statements: coordinator, evaluation context, transaction, and checks due at commit."""
 
@@ -172,6 +176,7 @@ class Run:
         "_account",
         "after",
         "ahead",
+        "budget",
         "ctes",
         "eval",
         "exec",
@@ -212,6 +217,8 @@ class Run:
         self.memory = 0
         self.seen = 0
         """Rows read of tables."""
+        self.budget = NO_LIMIT
+        """The plan that runs gives way to its rival when more have been read (`adaptive.choice`)."""
         self.seen_max = NO_LIMIT
         self.has_seen: Callable[[Run], None] | None = None
         """Told when there are more. Raises ManyRowsError, or may set another `seen_max`."""
@@ -275,8 +282,10 @@ class Run:
         free_later(queued)
 
     def see(self, rows: int) -> None:
-        """Count rows that were read of a table. Raises ManyRowsError."""
+        """Count rows that were read of a table. Raises ManyRowsError, OverBudgetError."""
         self.seen += rows
+        if self.seen > self.budget:
+            raise OverBudgetError
         if self.seen > self.seen_max:
             self.seen_max = NO_LIMIT
             if self.has_seen is not None:

@@ -376,7 +376,8 @@ class Executable:
         counters = Counters(context.eval)
         measured = Executable.__new__(Executable)
         measured.plan = self.plan
-        measured._root = Compiler(counters.wrap).compile(self.plan.root)
+        compiler = Compiler(counters.wrap)
+        measured._root, counters.scans = compiler.compile(self.plan.root), compiler.scans
         measured._precautions, measured.has_effects = self._precautions, self.has_effects
         measured.short, measured.one_row, measured._query = None, None, None
         async with aclosing(measured.stream(context, params)) as batches:

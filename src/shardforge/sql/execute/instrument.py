@@ -5,6 +5,7 @@ from __future__ import annotations
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
 from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.nodes import Node
 
@@ -15,6 +16,7 @@ class Counters:
     def __init__(self, evaluation: EvalContext) -> None:
         self._clock = evaluation.clock_us
         self._of: dict[int, Counted] = {}
+        self.scans: list[TableScanOperator] = []
 
     def wrap(self, node: Node, operator: Operator) -> Operator:
         """The operator, counted."""
@@ -27,7 +29,11 @@ class Counters:
         return self._clock()
 
     def annotation(self, node: Node) -> str:
-        """The text that EXPLAIN ANALYZE adds to a node."""
+        """The text that EXPLAIN ANALYZE adds to a node's line, and further lines."""
+        read = [scan.access.read for scan in self.scans if scan.node is node]
+        return self._times(node) + (f"\nRows Read: {sum(read)}" if read else "")
+
+    def _times(self, node: Node) -> str:
         counted = self._of.get(id(node))
         if counted is None:
             return ""

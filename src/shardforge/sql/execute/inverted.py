@@ -14,7 +14,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.functions.inverted import Question, Some, Term, every, term_class
-from shardforge.sql.plan.nodes import Access, Search
+from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
 FEW: Final = 200
@@ -60,6 +60,21 @@ class InvertedReader:
         finally:
             scan.close()
         return found
+
+    async def entries_up_to(self, question: Question, run: Run, most: int) -> int:
+        """A bound on the rows that may pass: the entries of the rarest needed term. Counting ends beyond `most`."""
+        if question is None:
+            return most + 1
+        if not isinstance(question, Some):
+            return await count_up_to(self._spans(question), run, most)
+        needs_all = question.least == len(question.parts)
+        count = most + 1 if needs_all else 0
+        for part in question.parts:
+            own = await self.entries_up_to(part, run, most if needs_all else most - count)
+            count = min(count, own) if needs_all else count + own
+            if (count <= most) is needs_all:
+                break
+        return count
 
     async def _all(self, parts: Sequence[Question], run: Run) -> Keys:
         """Terms first, the rarest of which decides; then whatever is more than a term, while many rows are left."""
@@ -107,6 +122,18 @@ class InvertedReader:
         if not term.prefix:
             return self._space.spans((term.column, term.text))
         return self._space.spans_of_prefix((term.column,), term.text)
+
+
+async def count_up_to(spans: list[Span], run: Run, most: int) -> int:
+    """The number of entries in some spans. Counting ends once there are more than `most`."""
+    count = 0
+    scan = run.transaction.open_scan(spans, reverse=False)
+    try:
+        while count <= most and (chunk := await scan.next(min(most + 1 - count, BATCH_ROWS))) is not None:
+            count += len(chunk)
+    finally:
+        scan.close()
+    return count
 
 
 def _numbered(question: Question, column: int) -> Question:

@@ -24,7 +24,8 @@ from shardforge.sql.execute.pairs import pairs
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.execute.sorting import compiled_top, first_rows
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
-from shardforge.sql.plan.nodes import Access, Bound, NearestScan
+from shardforge.sql.plan.accesses import Access, Bound
+from shardforge.sql.plan.nodes import NearestScan
 from shardforge.sql.types import oids
 
 _ROWS_ASSUMED: Final = 100_000

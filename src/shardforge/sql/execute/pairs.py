@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import MutableMapping
 from typing import Any, Final
 
+from shardforge.scheduler.chunks import in_order
+from shardforge.scheduler.hashtables import roomy
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import Cursor, Pace
-from shardforge.sql.execute.inverted import InvertedReader
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Pace
+from shardforge.sql.execute.inverted import InvertedReader, count_up_to
 from shardforge.txn.coordinator import RemoteFilter
 
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
@@ -27,6 +30,8 @@ def pairs(
     run.exec.usage.of(reader.used).scans += 1
     if reader.inverted is not None:
         return _Searched(reader, reader.inverted, run, row)
+    if reader.arms:
+        return _United(reader, run, row)
     return Fetched(reader, entries(reader, run, row, remote_filter), run, fetches)
 
 
@@ -50,6 +55,7 @@ async def present(keys: list[bytes], run: Run) -> Pairs:
 async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -> Pairs:
     """(row key, stored row) for entries of the access's index, which count as read. `fetches`: as for `pairs`."""
     run.see(len(found))
+    reader.read += len(found)
     owns = reader.owns
     if owns is not None:
         found = [pair for pair in found if owns(pair[0])]
@@ -57,6 +63,24 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
         found = await present([pair[1] for pair in found], run)
     run.exec.usage.of(reader.used).rows_read += len(found)
     return found
+
+
+async def entries_up_to(reader: AccessReader, run: Run, most: int) -> int:
+    """The number of entries that an access selects. Counting ends once there are more than `most`."""
+    count = 0
+    if reader.arms:
+        for arm in reader.arms:
+            count += await entries_up_to(arm, run, most - count)
+            if count > most:
+                break
+    elif reader.inverted is not None:
+        possible, question = reader.inverted.question((), run)
+        count = await reader.inverted.entries_up_to(question, run, most) if possible else 0
+    elif reader.access.point:
+        count = len(reader.keys((), run))
+    else:
+        count = await count_up_to(reader.spans((), run), run, most)
+    return count
 
 
 class Fetched(Cursor):
@@ -183,6 +207,7 @@ class _Searched(Cursor):
     """The rows that an inverted index finds; all of the table where the question says nothing."""
 
     def __init__(self, reader: AccessReader, inverted: InvertedReader, run: Run, row: Any) -> None:
+        self._reader = reader
         self._counts = run.exec.usage.of(reader.used)
         self._inverted = inverted
         self._run = run
@@ -204,6 +229,8 @@ class _Searched(Cursor):
             if owns is not None:
                 found = [pair for pair in found if owns(pair[0])]
             if found:
+                run.see(len(found))
+                self._reader.read += len(found)
                 self._counts.rows_read += len(found)
                 return found
         return None
@@ -211,3 +238,39 @@ class _Searched(Cursor):
     def close(self) -> None:
         if self._source is not None:
             self._source.close()
+
+
+class _United(Cursor):
+    """The rows that any arm of a union finds, in the order of their keys."""
+
+    def __init__(self, reader: AccessReader, run: Run, row: Any) -> None:
+        self._reader = reader
+        self._run = run
+        self._row = row
+        self._source: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        source = self._source
+        if source is None:
+            keys: MutableMapping[bytes, None] = {}
+            for arm in self._reader.arms:
+                keys = await self._with_arm(keys, arm)
+            source = self._source = Fetched(self._reader, Points(self._run, list(in_order(keys))), self._run, True)
+        return await source.next(goal)
+
+    async def _with_arm(self, keys: MutableMapping[bytes, None], arm: AccessReader) -> MutableMapping[bytes, None]:
+        if arm.primary and arm.access.point:
+            keys.update(dict.fromkeys(arm.keys(self._row, self._run)))
+            return roomy(keys)
+        place = 0 if arm.primary or arm.inverted is not None else 1  # of the row's key
+        source = pairs(arm, self._run, self._row, fetches=False)
+        try:
+            while (found := await source.next(ALL_ROWS)) is not None:
+                keys.update({pair[place]: None for pair in found})
+                keys = roomy(keys)
+        finally:
+            source.close()
+        return keys
+
+    def close(self) -> None:
+        """It holds nothing between two reads."""

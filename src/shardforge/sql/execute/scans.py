@@ -8,6 +8,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.entries import EntryReader
 from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.own_rows import OwnLast, has_own
@@ -32,13 +33,14 @@ class TableScanOperator(Operator):
         self._condition = ScanCondition(node)
         self.reader: RowReader = self._condition.reader
         self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
-        self.fetches = bool(node.attnums)
-        """Whether it needs anything of a row but that it is there."""
+        self._entries = EntryReader(node.table, node.access.index, node.attnums) if node.index_only else None
+        self.fetches = bool(node.attnums) and not node.index_only
+        """Whether it needs anything of a row that the index's entry does not tell."""
         self.may_wait = may_wait(node.condition)
         """Whether its condition may have to wait for something."""
         self.has_effects = self.may_wait and has_effects(node.condition)
         self._constant = constant_test(node.condition)
-        self._in_any_order = not node.order and node.access.whole and self.access.primary
+        self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()
 
@@ -69,13 +71,17 @@ class TableScanOperator(Operator):
 
     def rows(self, found: Pairs, run: Run) -> list[Row]:
         """The rows of those pairs that pass the scan's condition."""
-        return self._condition.rows(found, run) if self.fetches else self.passing([()] * len(found), run)
+        return self._condition.rows(found, run) if self.fetches else self.passing(self._of_entries(found), run)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
         """The row of each pair; None where it does not pass."""
         if self.fetches:
             return self._condition.aligned_rows(found, run)
-        return [() if self.passing([()], run) else None for _ in found]
+        rows = self._of_entries(found)
+        return list(rows) if self.filter is None else [row if self.passing([row], run) else None for row in rows]
+
+    def _of_entries(self, found: Pairs) -> list[Row]:
+        return [()] * len(found) if self._entries is None else self._entries.rows(found)
 
     async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
         """The row of each entry of the index; None where it does not pass. Requires: the table owns all entries."""

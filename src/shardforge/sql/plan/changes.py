@@ -18,7 +18,14 @@ from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.nodes import Membership, Partitions, Referenced, ReferencedParts, Referencing, TableChange
+from shardforge.sql.plan.table_changes import (
+    Membership,
+    Partitions,
+    Referenced,
+    ReferencedParts,
+    Referencing,
+    TableChange,
+)
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.storedtypes import RECORD_OIDS

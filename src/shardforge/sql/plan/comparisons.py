@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.plan.counterpart import counterpart
+from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.storedtypes import element_of, kind_of
 
 LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
@@ -56,25 +57,44 @@ def strategy_of(proc: int) -> int | None:
     return _strategies().get(proc)
 
 
-_DISCREET: Final = (
-    tree.ColumnRef,
-    tree.Const,
-    tree.Param,
-    tree.Relabel,
-    tree.BoolOp,
-    tree.NullTest,
-    tree.BooleanTest,
-    tree.ScalarArrayOp,
-    tree.ArrayExpr,
-)
+@cache
+def _inequalities() -> frozenset[int]:
+    return frozenset(row.oprcode for row in pgdata.operators_named("<>"))
 
 
-def is_discreet(condition: Expression) -> bool:
-    """Whether a condition says nothing of the rows that it is asked about, by an error or otherwise: comparisons."""
-    return all(
-        isinstance(node, _DISCREET) or (isinstance(node, tree.Call) and strategy_of(node.proc) is not None)
-        for node in walk.nodes(condition)
-    )
+def is_inequality(proc: int) -> bool:
+    """Whether a function is that of one of PostgreSQL's own `<>` operators."""
+    return proc in _inequalities()
+
+
+def is_discreet(condition: Any) -> bool:
+    """Whether a condition says nothing of the rows that it is asked about, by an error or otherwise: it only compares
+    their columns."""
+    if isinstance(condition, tree.ColumnRef | LazyColumn) or not walk.has(condition, tree.ColumnRef, tree.Placeholder):
+        return not walk.is_volatile(condition)
+    match condition:
+        case tree.Call(proc=proc, args=args):
+            return _compares(proc) and all(map(is_discreet, args))
+        case tree.ScalarArrayOp(proc=proc, left=left, array=array):
+            return _compares(proc) and is_discreet(left) and is_discreet(array)
+        case tree.RowCompare(left=lefts, right=rights, procs=procs):
+            return all(_compares(less) for less, _ in procs) and all(map(is_discreet, (*lefts, *rights)))
+        case tree.BoolOp(args=args) | tree.ArrayExpr(elements=args):
+            return all(map(is_discreet, args))
+        case tree.Relabel(arg=arg) | tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
+            return is_discreet(arg)
+    return False
+
+
+def _compares(proc: int) -> bool:
+    return strategy_of(proc) is not None or is_inequality(proc)
+
+
+def arms_of(condition: Expression) -> list[Expression]:
+    """The parts of an OR; any other condition is its one arm."""
+    if isinstance(condition, tree.BoolOp) and condition.op == "or":
+        return [arm for arg in condition.args for arm in arms_of(arg)]
+    return [condition]
 
 
 def as_comparison(condition: Any) -> Comparison | None:

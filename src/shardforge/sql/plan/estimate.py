@@ -1,141 +1,288 @@
-"""How many rows a relation may have: coarse, from table sizes and the shape of conditions."""
+"""Estimates of rows and of distinct values, from the tables' statistics and the shape of conditions.
+
+A plan is shared between the values of its literals, so most comparisons are with a value that is not known. The
+estimates are means over such values. Skew is met at run time (`docs/design/planner.md`).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import math
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
 
-from shardforge.scheduler.yielding import yield_point
+from shardforge.keys import key_encoder
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel
-from shardforge.sql.plan.logical import Apply, Given, Relation
-from shardforge.sql.plan.paths.access import EQUAL_SHARE, RANGE_SHARE, best_path, table_rows
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics
+from shardforge.sql.plan.comparisons import (
+    EQUAL,
+    Comparison,
+    as_comparison,
+    is_inequality,
+    same_key,
+    strategy_of,
+    without_relabel,
+)
+from shardforge.sql.plan.logical import Relation
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.types.values import Array
 
-FUNCTION_ROWS = 100.0
-CTE_ROWS = 100.0
+DEFAULT_ROWS: Final = 1000.0
+"""The rows of a table without statistics."""
+UNKNOWN_ROWS: Final = 100.0
+"""The rows of a function or a catalog table, and those under a LIMIT that is a parameter."""
+DEFAULT_DISTINCT: Final = 200.0
+BOUND_SHARE: Final = 0.1
+"""The share of rows behind one bound. It is low on purpose: an index that reads too much costs a small factor, and a
+table that is read for a few rows costs any."""
+RANGE_SHARE: Final = 0.01
+SEARCH_SHARE: Final = 0.01
+"""The share of rows that match a pattern, contain a value, or pass any other operator."""
+_LIST_SIZE: Final = 10.0
+_NULL_SHARE: Final = 0.05
+_WIDTH: Final = 32
 
 
-def selectivity(condition: Expression) -> float:
-    """The share of rows for which a condition may be true."""
-    yield_point()
-    match condition:
-        case tree.BoolOp(op="and", args=args):
-            share = 1.0
-            for arg in args:
-                share *= selectivity(arg)
-            return share
-        case tree.BoolOp(op="or", args=args):
-            return min(1.0, sum(selectivity(arg) for arg in args))
-        case tree.BoolOp(op="not", args=(arg,)):
-            return 1.0 - selectivity(arg)
-        case tree.NullTest(negated=negated):
-            return 0.95 if negated else 0.05
-        case tree.Const(value=value):
-            return 1.0 if value else 0.0
-        case tree.ScalarArrayOp(
-            array=tree.ArrayExpr(elements=elements) | tree.Const(value=Array(elements=elements)), use_or=True
-        ):
-            return min(1.0, len(elements) * EQUAL_SHARE)
-    comparison = as_comparison(condition)
-    if comparison is None:
-        return 0.5
-    return EQUAL_SHARE if comparison.strategy == EQUAL else RANGE_SHARE
+class _Source(NamedTuple):
+    table: Table
+    attnum: int
+    alias: str
 
 
-def filtered(rows: float, conditions: Sequence[Expression]) -> float:
-    """Rows left after conditions."""
-    for condition in conditions:
-        rows *= selectivity(condition)
-    return max(rows, 1.0)
+class Estimates:
+    """Estimates about the columns of one statement."""
+
+    def __init__(self, catalog: CatalogSnapshot) -> None:
+        self._catalog = catalog
+        self._sources: dict[ColumnId, _Source] = {}
+
+    def note(self, relation: Relation) -> None:
+        """Learn which column of which table stands behind each column of a relation."""
+        for node in reversed(list(walk.nodes(relation))):  # a node's inputs come before it
+            if isinstance(node, tree.Scan):
+                self._sources.update(
+                    (column, _Source(node.table, attnum, node.alias)) for column, attnum in node.columns
+                )
+            elif isinstance(node, tree.Project | tree.Aggregate):
+                for column, value in node.outputs if isinstance(node, tree.Project) else node.keys:
+                    self.alias(column, value)
+
+    def alias(self, column: ColumnId, value: Expression) -> None:
+        """A column has the values of an expression."""
+        source = self._source(value)
+        if source is not None:
+            self._sources[column] = source
+
+    def names(self) -> dict[ColumnId, str]:
+        """The name, as table.column, of each column that has a table's values."""
+        found: dict[ColumnId, str] = {}
+        for column, (table, attnum, alias) in each(self._sources.items()):
+            name = next((one.name for one in table.columns if one.id == attnum), "ctid")
+            found[column] = f"{alias or table.name}.{name}"
+        return found
+
+    # ---- tables and columns ----------------------------------------------------------------------
+
+    def table_rows(self, table: Table) -> float:
+        """The rows of a table."""
+        statistics = self._catalog.statistics_of(table)
+        rows = table.row_estimate if statistics is None else statistics.rows
+        return DEFAULT_ROWS if rows < 0 else max(rows, 1.0)
+
+    def of_index(self, table: Table, index: Index) -> IndexStatistics | None:
+        """The statistics of an index."""
+        statistics = self._catalog.statistics_of(table)
+        return None if statistics is None else statistics.indexes.get(index.id)
+
+    def _source(self, expression: Expression) -> _Source | None:
+        column = without_relabel(expression)
+        return self._sources.get(column.column) if isinstance(column, tree.ColumnRef) else None
+
+    def _statistics(self, expression: Expression) -> ColumnStatistics | None:
+        source = self._source(expression)
+        statistics = None if source is None else self._catalog.statistics_of(source.table)
+        return None if source is None or statistics is None else statistics.columns.get(source.attnum)
+
+    def distinct(self, expression: Expression) -> float:
+        """The number of different values of an expression."""
+        source = self._source(expression)
+        if source is None:
+            return 2.0 if expression.type == oids.BOOL else DEFAULT_DISTINCT
+        rows = self.table_rows(source.table)
+        if any(_is_key(index, source.attnum) for index in source.table.indexes):
+            return rows
+        statistics = self._statistics(expression)
+        if statistics is not None:
+            return max(statistics.distinct, 1.0)
+        return 2.0 if expression.type == oids.BOOL else max(rows / 10, DEFAULT_DISTINCT)
+
+    def groups(self, keys: Iterable[Expression], rows: float) -> float:
+        """The number of different keys among so many rows."""
+        count = 1.0
+        for key in keys:
+            count = min(count * self.distinct(key), rows)
+        return max(count, 1.0)
+
+    def width(self, columns: Iterable[ColumnId]) -> int:
+        """The bytes of a row."""
+        found = (self._statistics(tree.ColumnRef(column, 0)) for column in columns)
+        return sum(_WIDTH if statistics is None else statistics.width for statistics in found)
+
+    # ---- conditions ------------------------------------------------------------------------------
+
+    def share(self, conditions: Sequence[Expression]) -> float:
+        """The share of rows that pass all conditions."""
+        shares: list[float] = []
+        bounds: dict[ColumnId, dict[bool, float | None]] = {}
+        equal: dict[ColumnId, float] = {}
+        """Of several equalities of one column, the second drops nothing that the first has left, or all."""
+        comparisons = [self._about_column(condition) for condition in conditions]
+        fixed = {c for one in comparisons if one and not walk.references(one.right) for c in walk.references(one.left)}
+        for condition, comparison in zip(conditions, comparisons, strict=True):
+            column = None if comparison is None else without_relabel(comparison.left)
+            if comparison is None or not isinstance(column, tree.ColumnRef):
+                shares.append(self._share(condition))
+            elif comparison.strategy != EQUAL:
+                bounds.setdefault(column.column, {})[comparison.strategy > EQUAL] = self._behind(comparison)
+            else:
+                right = without_relabel(comparison.right)
+                known = right.column if isinstance(right, tree.ColumnRef) and right.column in fixed else column.column
+                equal[known] = max(equal.get(known, 0.0), self._share(condition))
+        return combined([*shares, *equal.values(), *(_between(list(sides.values())) for sides in bounds.values())])
+
+    def _share(self, condition: Expression) -> float:
+        yield_point()
+        match condition:
+            case tree.BoolOp(op="and", args=args):
+                return self.share(args)
+            case tree.BoolOp(op="or", args=args):
+                return 1.0 - math.prod(1.0 - self.share((arg,)) for arg in args)
+            case tree.BoolOp(op="not", args=(arg,)):
+                return 1.0 - self.share((arg,))
+            case tree.NullTest(arg=arg, negated=negated):
+                statistics = self._statistics(arg)
+                nulls = _NULL_SHARE if statistics is None else statistics.null_share
+                return 1.0 - nulls if negated else nulls
+            case tree.Const(value=value):
+                return 1.0 if value else 0.0
+            case tree.ColumnRef():
+                return self._equal(condition, tree.Const(True, oids.BOOL))
+            case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=True) if strategy_of(proc) == EQUAL:
+                return self._listed(left, array)
+            case tree.ScalarArrayOp(proc=proc) | tree.Call(proc=proc) if is_inequality(proc):
+                return 0.9
+            case tree.RowCompare():
+                return BOUND_SHARE
+        comparison = self._about_column(condition)
+        if comparison is not None:
+            return self._equal(comparison.left, comparison.right) if comparison.strategy == EQUAL else BOUND_SHARE
+        return SEARCH_SHARE if isinstance(condition, tree.Call) and len(condition.args) == 2 else 0.5
+
+    def _about_column(self, condition: Expression) -> Comparison | None:
+        """The condition as a comparison, with a table's column on the left if it has one."""
+        comparison = as_comparison(condition)
+        if comparison is not None and self._source(comparison.left) is None and walk.references(comparison.right):
+            return comparison.flipped()
+        return comparison
+
+    def _equal(self, column: Expression, value: Expression) -> float:
+        statistics, distinct = self._statistics(column), self.distinct(column)
+        if self._source(value) is not None:
+            return 1.0 / max(distinct, self.distinct(value))
+        if statistics is None:
+            return 1.0 / distinct
+        shares = statistics.common_shares
+        rest = max(1.0 - statistics.null_share - sum(shares), 0.0)
+        rare = rest / max(distinct - len(shares), 1.0)
+        key = _key(statistics, value)
+        if key is not None:
+            return shares[statistics.common_keys.index(key)] if key in statistics.common_keys else rare
+        # Applications ask for common values more often than for rare ones, but not in proportion to their rows.
+        by_rows = sum(share * share for share in shares) + rest * rare
+        return math.sqrt(by_rows * (1.0 - statistics.null_share) / distinct)
+
+    def _listed(self, column: Expression, array: Expression) -> float:
+        values = listed_values(array)
+        if values is None or len(values) > _LIST_SIZE:
+            return min(list_size(array) / self.distinct(column), 1.0)
+        return min(sum(self._equal(column, value) for value in values), 1.0)
+
+    def _behind(self, comparison: Comparison) -> float | None:
+        """The share of rows that pass a bound; None where its value is not known."""
+        statistics = self._statistics(comparison.left)
+        key = None if statistics is None else _key(statistics, comparison.right)
+        if statistics is None or key is None:
+            return None
+        common = zip(statistics.common_keys, statistics.common_shares, strict=True)
+        values, histogram = 1.0 - statistics.null_share, statistics.histogram_keys
+        rest = max(values - sum(statistics.common_shares), 0.0)
+        part = min(max(bisect_left(histogram, key) - 0.5, 0.0) / (len(histogram) - 1), 1.0) if histogram[1:] else 0.5
+        below = sum(share for other, share in common if other < key) + rest * part
+        return max(below if comparison.strategy < EQUAL else values - below, 1.0 / max(statistics.distinct, 1.0))
 
 
-def estimated_rows(relation: Relation) -> float:
-    """Rows of a relation of the tree, conditions already pushed down."""
-    match relation:
-        case tree.Scan(table=table):
-            return table_rows(table)
-        case tree.Filter(input=tree.Scan() as scan, condition=condition):
-            conditions = walk.conjuncts(condition)
-            path = best_path(scan, conditions, lambda index: index.predicate is None)
-            rest = [c for c in conditions if c not in path.access.conditions]
-            return filtered(path.rows, rest)
-        case tree.Filter(input=inner, condition=condition):
-            return filtered(estimated_rows(inner), walk.conjuncts(condition))
-        case tree.Values(rows=rows):
-            return float(len(rows))
-        case tree.Join(kind=kind, left=left, right=right, condition=condition):
-            parts = walk.conjuncts(condition)
-            sizes = distinct_sizes(relation)
-            return joined_rows(kind, estimated_rows(left), estimated_rows(right), parts, sizes)
-        case tree.Aggregate(input=inner, keys=keys):
-            return max(estimated_rows(inner) * 0.1, 1.0) if keys else 1.0
-        case tree.Limit(input=inner, limit=tree.Const(value=int() as limit)):
-            return min(estimated_rows(inner), float(limit))
-        case tree.SetOperation(left=left, right=right):
-            return estimated_rows(left) + estimated_rows(right)
-        case tree.With(body=body):
-            return estimated_rows(body)
-        case tree.FunctionScan(functions=functions):
-            return max(map(_returned, functions), default=FUNCTION_ROWS)
-        case tree.CteScan() | tree.VirtualScan() | Given():
-            return CTE_ROWS
-        case Apply(input=inner):
-            return estimated_rows(inner)
-    inner = getattr(relation, "input", None)
-    return CTE_ROWS if inner is None else estimated_rows(inner)
+def combined(shares: Iterable[float]) -> float:
+    """The share that passes several conditions. Each further one counts less, as columns are seldom independent."""
+    share, weight = 1.0, 1.0
+    for one in sorted(shares):
+        share *= min(max(one, 0.0), 1.0) ** weight
+        weight *= 0.7
+    return share
 
 
-def _returned(function: Expression) -> float:
-    """The rows that a function may return: as many as a constant array has elements."""
+def _between(sides: Sequence[float | None]) -> float:
+    known = [side for side in sides if side is not None]
+    if len(known) < len(sides):
+        return BOUND_SHARE if len(sides) == 1 else RANGE_SHARE
+    return known[0] if len(known) == 1 else max(sum(known) - 1.0, RANGE_SHARE / 10)
+
+
+def _is_key(index: Index, attnum: int) -> bool:
+    return index.unique and index.predicate is None and [part.column_id for part in index.columns] == [attnum]
+
+
+def _key(statistics: ColumnStatistics, value: Expression) -> bytes | None:
+    """The key of a constant, by which the statistics know it."""
+    if not isinstance(value, tree.Const) or value.value is None or not same_key(statistics.type_oid, value.type):
+        return None
+    if not statistics.common_keys and not statistics.histogram_keys:  # its type may have no keys
+        return None
+    return key_encoder([(statistics.type_oid, False, False)])([value.value])
+
+
+def listed_values(array: Any) -> Sequence[Expression] | None:
+    """The values of a list that the statement spells out; None for any other array, and for a long list."""
+    if isinstance(array, tree.ArrayCast) and same_key(array.arg.type, array.type):  # IN of a varchar column
+        return listed_values(array.arg) if not walk.has(array.element, tree.Call, tree.LengthCoercion) else None
+    if isinstance(array, tree.ArrayExpr) and not array.nested:
+        return array.elements
+    if isinstance(array, tree.Const) and isinstance(array.value, Array) and len(array.value.elements) <= 100:
+        return [tree.Const(value, type_by_oid(array.type).element) for value in array.value.elements]
+    return None
+
+
+def list_size(array: Any) -> float:
+    """The number of an array's elements."""
+    if isinstance(array, tree.ArrayCast | tree.Relabel):
+        return list_size(array.arg)
+    value = array.value if isinstance(array, tree.Const) else array
+    return float(len(value.elements)) if isinstance(value, tree.ArrayExpr | Array) else _LIST_SIZE
+
+
+def function_rows(function: Expression) -> float:
+    """The rows that a function in FROM returns."""
     match function:
         case tree.ListedRows(count=count):
-            return count
-        case tree.Call(name="unnest", args=(tree.Const(value=Array(elements=elements)),)):
-            return float(len(elements))
-    return FUNCTION_ROWS
-
-
-def joined_rows(
-    kind: str,
-    left_rows: float,
-    right_rows: float,
-    conditions: Sequence[Expression],
-    sizes: Mapping[ColumnId, float],
-) -> float:
-    """Rows of a join of inputs of these sizes."""
-    if kind in ("semi", "anti"):
-        return max(left_rows * 0.5, 1.0)
-    rows = left_rows * right_rows
-    for condition in conditions:
-        rows *= join_share(condition, sizes)
-    if kind in ("left", "full"):
-        rows = max(rows, left_rows)
-    return max(rows, 1.0)
-
-
-def join_share(condition: Expression, sizes: Mapping[ColumnId, float]) -> float:
-    """The share of pairs that a join condition lets through: one in as many as the larger side has values."""
-    comparison = as_comparison(condition)
-    if comparison is None or comparison.strategy != EQUAL:
-        return selectivity(condition)
-    known = []
-    for side in (comparison.left, comparison.right):
-        column = without_relabel(side)
-        if isinstance(column, tree.ColumnRef) and column.column in sizes:
-            known.append(sizes[column.column])
-    return 1.0 / max(known, default=1.0 / EQUAL_SHARE)
-
-
-def distinct_sizes(relation: Relation) -> dict[ColumnId, float]:
-    """How many different values each column of the tables under a relation may have."""
-    sizes: dict[ColumnId, float] = {}
-    for node in walk.nodes(relation):
-        if isinstance(node, tree.Scan):
-            rows = table_rows(node.table)
-            unique = {
-                index.columns[0].column_id for index in node.table.indexes if index.unique and len(index.columns) == 1
-            }
-            for column, attnum in node.columns:
-                sizes[column] = max(rows if attnum in unique else rows * 0.1, 1.0)
-    return sizes
+            return max(count, 1.0)
+        case tree.Call(name="unnest", args=(tree.Const(value=Array()) | tree.ArrayExpr() as array, *_)):
+            return max(list_size(array), 1.0)
+        case tree.Call(name="generate_series", args=(tree.Const(value=int() as low), tree.Const(value=int() as high))):
+            return max(high - low + 1.0, 1.0)
+        case tree.Call(retset=False):
+            return 1.0
+    return UNKNOWN_ROWS

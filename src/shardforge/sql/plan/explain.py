@@ -5,35 +5,32 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain_expressions import Namer
 
 Annotation = Callable[[nodes.Node], str]
 _JOIN_WORDS = {"inner": "", "left": " Left", "full": " Full", "semi": " Semi", "anti": " Anti"}
 
 
-def explain_lines(root: nodes.Node, annotation: Annotation | None = None) -> list[str]:
+def explain_lines(root: nodes.Node, estimates: Estimates, annotation: Annotation | None = None) -> list[str]:
     """The lines of EXPLAIN."""
-    return list(_Explainer(root, annotation).lines(root, 0, ""))
+    return list(_Explainer(root, estimates, annotation).lines(root, 0, ""))
 
 
 class _Explainer:
-    def __init__(self, root: nodes.Node, annotation: Annotation | None) -> None:
+    def __init__(self, root: nodes.Node, estimates: Estimates, annotation: Annotation | None) -> None:
+        self._estimates = estimates
         self._annotation = annotation
-        self._names: dict[ColumnId, str] = {}
+        self._names = estimates.names()
         self._collect(root)
         self._text = Namer(self._names)
 
     def _collect(self, node: nodes.Node) -> None:
-        """Names of columns: table.column where they are read."""
+        """Add the names of the columns of catalog tables."""
         for child in nodes.children(node):
             self._collect(child)
-        if isinstance(node, nodes.TableScan):
-            named = {c.id: c.name for c in node.table.columns}
-            for column, attnum in zip(node.columns, node.attnums, strict=True):
-                self._names[column] = f"{node.alias or node.table.name}.{named.get(attnum, 'ctid')}"
-        elif isinstance(node, nodes.VirtualTableScan):
+        if isinstance(node, nodes.VirtualTableScan):
             for column, position in zip(node.columns, node.positions, strict=True):
                 name = node.table.columns[position].name if position >= 0 else "tableoid"
                 self._names[column] = f"{node.alias or node.relation}.{name}"
@@ -45,33 +42,54 @@ class _Explainer:
         if isinstance(node, nodes.Project):  # PostgreSQL computes outputs in the node below
             yield from self.lines(node.input, depth, label)
             return
-        if isinstance(node, nodes.With):
-            yield from self._with(node, depth, label)
+        if isinstance(node, nodes.With | nodes.Parameter | nodes.Race | nodes.Branch | nodes.Choice):
+            main, *others = self._parts(node)
+            yield from self.lines(main[1], depth, label)
+            for name, other in others:
+                yield from self.lines(other, depth + 1 + bool(label), name)
             return
         indent = "" if depth == 0 else "      " * (depth - 1) + "  "
         arrow = "->  " if depth else ""
-        annotation = "" if self._annotation is None else self._annotation(node)
+        annotation, *measured = ("" if self._annotation is None else self._annotation(node)).split("\n")
         if label:
             yield f"{'      ' * (depth - 1) + '  '}{label}"
             depth += 1
             indent = "      " * (depth - 1) + "  "
-        yield f"{indent}{arrow}{self._title(node)}  (rows={round(node.rows)}){annotation}"
+        figures = f"cost={node.startup:.2f}..{node.cost:.2f} rows={round(node.rows)}"
+        yield f"{indent}{arrow}{self._title(node)}  ({figures} width={self._estimates.width(node.columns)}){annotation}"
         margin = "      " * depth + "  "
-        for detail in self._details(node):
+        for detail in (*self._details(node), *measured):
             yield margin + detail
         below = () if isinstance(node, nodes.NearestScan | nodes.VectorScan) else nodes.children(node)
         for number, child in enumerate(below):
             inner_label = ""
             if isinstance(node, nodes.Apply) and number == 1:
                 inner_label = "SubPlan" if node.outer else "InitPlan"
+            elif isinstance(node, nodes.IndexJoin) and node.hashed is not None and number == 2:
+                inner_label = f"Hash join after {node.hashed.after} rows"
             yield from self.lines(child, depth + 1, inner_label)
 
-    def _with(self, node: nodes.With, depth: int, label: str) -> Iterator[str]:
-        yield from self.lines(node.body, depth, label)
-        for cte in node.ctes:
-            yield from self.lines(cte.plan, depth + 1, f"CTE {cte.label}")
-            if cte.step is not None:
-                yield from self.lines(cte.step, depth + 2, "Recursive step")
+    def _parts(self, node: nodes.Node) -> Iterator[tuple[str, nodes.Node]]:
+        """Of a node that is not shown itself: the plan that stands in its place, and the labelled ones beside it."""
+        match node:
+            case nodes.With(body=body, ctes=ctes):
+                yield "", body
+                for cte in ctes:
+                    yield f"CTE {cte.label}", cte.plan
+                    if cte.step is not None:
+                        yield "Recursive step", cte.step
+            case nodes.Parameter(input=inner, value=nodes.Apply(plan=plan)):
+                yield from (("", inner), ("InitPlan", plan))
+            case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
+                yield from (("", then), (f"Unless {self._text.of(guard)}", otherwise))
+            case nodes.Choice(plans=(first, second), budget=budget):
+                yield from (("", first), (f"Rival plan after {budget} rows", second))
+            case nodes.Race(scan=scan, rivals=rivals, counts_first=counts_first):
+                first_rival, *later = (rival.plan for rival in rivals)
+                yield "", first_rival if counts_first else scan
+                yield from (("Rival index", plan) for plan in (later if counts_first else (first_rival, *later)))
+                if counts_first:
+                    yield "If that finds many rows", scan
 
     def _title(self, node: nodes.Node) -> str:
         match node:
@@ -97,6 +115,10 @@ class _Explainer:
             case nodes.IndexJoin(kind=kind):
                 word = _JOIN_WORDS[kind]
                 return f"Index{word} Join"
+            case nodes.Aggregate(presorted=presorted) if presorted:
+                return "GroupAggregate"
+            case nodes.TieSort():
+                return "Incremental Sort"
             case nodes.Aggregate(keys=keys):
                 return "HashAggregate" if keys else "Aggregate"
             case nodes.Window():
@@ -115,12 +137,14 @@ class _Explainer:
     def _scan_title(node: nodes.TableScan) -> str:
         name = _aliased(node.table.name, node.alias)
         access = node.access
-        if access.whole and access.index.primary and not access.merged and not access.reverse:
+        if access.arms:
+            return f"Index Union on {name}"
+        if access.whole and access.index.primary and not (node.ordered or access.shard):
             return f"Seq Scan on {name}"
         backward = " Backward" if access.reverse else ""
         if access.index.primary and not access.index.name:
             return f"Key Scan{backward} on {name}"
-        word = "Index Get" if access.point else "Index Scan"
+        word = "Index Only Scan" if node.index_only else "Index Get" if access.point else "Index Scan"
         return f"{word}{backward} using {access.index.name} on {name}"
 
     # ---- details ---------------------------------------------------------------------------------
@@ -129,14 +153,17 @@ class _Explainer:
         text = self._text
         match node:
             case nodes.TableScan(access=access, condition=condition):
-                asked = access.conditions or tuple(search.condition for search in access.searches)
-                if asked:
+                if access.arms:
+                    yield f"Indexes: {', '.join(dict.fromkeys(arm.index.name for arm in access.arms))}"
+                if asked := access.asked:
                     yield f"Index Cond: {text.conjunction(asked)}"
                 if access.spans > 1:
                     merged = ", merged in order" if access.merged else ""
                     yield f"Buckets: {access.spans} seeks{merged}"
                 if condition is not None:
                     yield f"Filter: {text.of(condition)}"
+                if node.advice:
+                    yield f"Hint: {node.advice}"
             case nodes.NearestScan(scan=scan, distance=distance):
                 yield f"Order By: {text.of(distance)}"
                 if scan.condition is not None:
@@ -158,6 +185,9 @@ class _Explainer:
                     yield f"Join Filter: {text.of(condition)}"
             case nodes.Sort(keys=keys):
                 yield f"Sort Key: {self._sort_keys(keys)}"
+            case nodes.TieSort(keys=keys, presorted=presorted):
+                yield f"Sort Key: {self._sort_keys(keys)}"
+                yield f"Presorted Key: {self._sort_keys(keys[:presorted])}"
             case nodes.Aggregate(keys=keys) if keys:
                 yield f"Group Key: {', '.join(map(text.of, keys))}"
 

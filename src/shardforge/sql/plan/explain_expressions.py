@@ -12,6 +12,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
@@ -76,6 +77,12 @@ class Namer:
                 return f"ROW({', '.join(map(self.of, args))})"
             case tree.FieldSelect(arg=arg, offset=offset):
                 return f"({self.of(arg)}).f{offset + 1}"
+            case tree.RowCompare(op=op, left=lefts, right=rights):
+                return f"(ROW({', '.join(map(self.of, lefts))}) {op} ROW({', '.join(map(self.of, rights))}))"
+            case tree.DistinctTest(left=left, right=right, negated=negated):
+                return f"({self.of(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.of(right)})"
+            case PrefixBound(arg=arg):
+                return f"prefix({self.of(arg)})"
             case tree.Case():
                 return "CASE ... END"
         return f"<{type(expression).__name__}>"

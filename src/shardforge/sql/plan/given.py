@@ -12,6 +12,7 @@ from shardforge.sql.plan import logical, nodes
 from shardforge.sql.plan.logical import columns_of, defined
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.subqueries import extract_from
+from shardforge.sql.plan.steps import with_columns
 
 if TYPE_CHECKING:
     from shardforge.sql.plan.build import Builder
@@ -24,7 +25,7 @@ def values_plan(builder: Builder, expressions: tuple[tree.Expression, ...]) -> n
     given = tuple(sorted(walk.references(expressions) - defined(expressions)))
     values, below = extract_from(expressions, logical.Given(given), builder.ids)
     outputs = tuple((builder.ids.take(), value) for value in values)
-    plan = builder.with_columns(builder.root(tree.Project(below, outputs)), tuple(column for column, _ in outputs))
+    plan = with_columns(builder.root(tree.Project(below, outputs)), tuple(column for column, _ in outputs))
     return nodes.RowValues(expressions, given, plan)
 
 

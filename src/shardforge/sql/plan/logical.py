@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 
+T = TypeVar("T")
 Relation = Any
-"""A `tree.Relation` or an `Apply`."""
+"""A `tree.Relation`, an `Apply` or a `Parameter`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +26,15 @@ class Apply:
     column: ColumnId
     subquery: tree.Subquery
     lazy: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """The input's rows. The subquery is run before them, and its value is an outer column for all of the input."""
+
+    input: Relation
+    column: ColumnId
+    subquery: tree.Subquery
 
 
 class ColumnIds:
@@ -72,11 +82,12 @@ def columns_of(relation: Relation) -> tuple[ColumnId, ...]:
         return columns_of(relation.input) + tuple(column for column, _ in relation.calls)
     if isinstance(relation, tree.With):
         return columns_of(relation.body)
-    if isinstance(relation, tree.Filter | tree.AllowedRows | tree.Distinct | tree.Sort | tree.Limit | tree.LockRows):
+    if isinstance(relation, _PASSING):
         return columns_of(relation.input)
     return walk.columns_of(relation)
 
 
+_PASSING = (tree.Filter, tree.AllowedRows, tree.Distinct, tree.Sort, tree.Limit, tree.LockRows, Parameter)
 _SOURCES = (
     tree.Scan,
     tree.VirtualScan,
@@ -100,7 +111,7 @@ def _made_by(node: Any) -> Iterable[ColumnId]:
         return walk.columns_of(node)
     if isinstance(node, tree.Window):
         return [column for column, _ in node.calls]
-    if isinstance(node, Apply):
+    if isinstance(node, Apply | Parameter):
         return (node.column,)
     return node.columns if isinstance(node, Given) else ()
 
@@ -110,18 +121,93 @@ def free_columns(relation: Relation) -> frozenset[ColumnId]:
     return frozenset(walk.references(relation) - defined(relation))
 
 
-def substitute(expression: Expression, values: dict[ColumnId, Expression]) -> Expression:
-    """`expression` with columns replaced."""
+def substitute(value: T, values: Mapping[ColumnId, Expression]) -> T:
+    """An expression or a relation with columns replaced, also in its subqueries."""
 
     def change(node: Any) -> Any:
         if not isinstance(node, tree.ColumnRef):
             return None
-        value = values.get(node.column)
-        if isinstance(value, tree.ColumnRef) and not value.type:  # it passes a column on, whatever its type
-            return tree.ColumnRef(value.column, node.type, node.typmod)
-        return value
+        found = values.get(node.column, node)
+        if isinstance(found, tree.ColumnRef) and not found.type:  # it passes a column on, whatever its type
+            return tree.ColumnRef(found.column, node.type, node.typmod)
+        return found
 
-    return walk.rewrite(expression, change)  # type: ignore[no-any-return]
+    return walk.transformed(value, change)
+
+
+def with_conditions(relation: Relation, conditions: Sequence[Expression]) -> Relation:
+    """The rows of a relation that pass the conditions."""
+    condition = walk.conjunction(list(conditions))
+    return relation if condition is None else tree.Filter(relation, condition)
+
+
+def passing_on(columns: Iterable[ColumnId]) -> tuple[tuple[ColumnId, Expression], ...]:
+    """The outputs of a projection that leaves these columns as they are."""
+    return tuple((column, tree.ColumnRef(column, 0)) for column in columns)
+
+
+def with_inputs(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
+    """A relation with each one right below it changed: its inputs, its subquery, the queries of its WITH."""
+    yield_point()
+    updates: dict[str, Any] = {}
+    for name in ("input", "left", "right", "body"):
+        inner = getattr(relation, name, None)
+        if inner is not None and (changed := change(inner)) is not inner:
+            updates[name] = changed
+    if isinstance(relation, Apply | Parameter):
+        query = relation.subquery.query
+        if (changed := change(query.root)) is not query.root:
+            updates["subquery"] = replace(relation.subquery, query=replace(query, root=changed))
+    if isinstance(relation, tree.With):
+        updates["ctes"] = tuple(with_query(cte, change) for cte in relation.ctes)
+    return replace(relation, **updates) if updates else relation
+
+
+def with_query(cte: tree.Cte, change: Callable[[Relation], Relation]) -> tree.Cte:
+    """A WITH query, changed. One that changes rows is a statement of its own, and stays."""
+    if isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
+        return cte
+    if cte.recursive is not None:
+        base, step, union_all = cte.recursive
+        return replace(cte, recursive=(change(base), change(step), union_all))
+    return replace(cte, query=change(cte.query))
+
+
+def is_repeatable(value: Any) -> bool:
+    """Whether nobody can tell how often, and for which rows, a relation or an expression is computed."""
+    return not walk.is_volatile(value) and not walk.has(value, tree.LockRows, tree.Insert, tree.Update, tree.Delete)
+
+
+def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
+    """Whether the condition cannot be true when all of `columns` are NULL."""
+    match condition:
+        case tree.BoolOp(op="and", args=args):
+            return any(rejects_null(arg, columns) for arg in args)
+        case tree.BoolOp(op="or", args=args):
+            return all(rejects_null(arg, columns) for arg in args)
+        case tree.BoolOp(op="not", args=(arg,)):
+            return _null_with(arg, columns)
+        case tree.NullTest(arg=arg, negated=True, row=False):
+            return _null_with(arg, columns)
+        case tree.BooleanTest(arg=arg, test="true" | "false", negated=False):
+            return _null_with(arg, columns)
+    return _null_with(condition, columns)
+
+
+def _null_with(expression: Expression, columns: set[ColumnId]) -> bool:
+    """Whether the expression is NULL when all of `columns` are."""
+    match expression:
+        case tree.ColumnRef(column=column):
+            return column in columns
+        case tree.Call(strict=True, args=args, retset=False):
+            return any(_null_with(arg, columns) for arg in args)
+        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg):
+            return _null_with(arg, columns)
+        case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
+            return _null_with(left, columns)
+        case tree.BoolOp(op="not", args=(arg,)):
+            return _null_with(arg, columns)
+    return False
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.steps import streaming
 
 _CHEAP = (nodes.ValuesScan, nodes.CteScan, nodes.GivenRows, nodes.Materialize)
 _IN_MEMORY = (nodes.CteScan, nodes.GivenRows)
@@ -22,9 +23,11 @@ def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
     if not walk.references(node) & outer:
         if isinstance(node, _CHEAP) or _changes_each_time(node):
             return node
-        return nodes.Materialize(columns=node.columns, rows=node.rows, order=node.order, input=node)
+        return _kept(node)
     if isinstance(node, nodes.TableScan):
         return _scan(node, outer)
+    if isinstance(node, nodes.Parameter):
+        outer = outer.union(node.value.columns)
     updates: dict[str, Any] = {}
     for name in ("input", "left", "right"):
         inner = getattr(node, name, None)
@@ -48,8 +51,13 @@ def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
     alone = replace(scan, condition=walk.conjunction(own))
     correlated = walk.conjunction(dependent)
     assert correlated is not None, "a scan that depends on the outer row has such a condition"
-    kept = nodes.Materialize(columns=scan.columns, rows=scan.rows, order=scan.order, input=alone)
-    return nodes.Filter(columns=scan.columns, rows=scan.rows, order=scan.order, input=kept, condition=correlated)
+    if _changes_each_time(alone):
+        return scan
+    return nodes.Filter(columns=scan.columns, input=_kept(alone), condition=correlated, **streaming(scan))
+
+
+def _kept(node: Node) -> Node:
+    return nodes.Materialize(columns=node.columns, input=node, **streaming(node))
 
 
 def _changes_each_time(node: Node) -> bool:

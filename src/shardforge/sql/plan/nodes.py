@@ -1,30 +1,23 @@
 """The plan: what will be done, node by node.
 
-A node says which columns its rows have (`columns`), how many there may be (`rows`), and in which order they come
-(`order`, empty when in none). `execute.compiler` makes operators of it, `explain` text. A node that is a candidate for
-the vector path will be replaced as a whole by one that names its inputs, which is why a node knows nothing of its
-parent and all its expressions are over its inputs' columns.
+A node says which columns its rows have, how many rows there may be, and what they cost. `execute.compiler` makes
+operators of it, `explain` text. A node knows nothing of its parent, and its expressions are over its inputs' columns.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.inheritance import InheritanceMap
-from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.table_changes import TableChange
 
-
-class Ordering(NamedTuple):
-    """Rows come by this column."""
-
-    column: ColumnId
-    descending: bool
-    nulls_first: bool
+Top: TypeAlias = tuple[Expression | None, Expression | None]
+"""The LIMIT and the OFFSET above a sort."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,68 +26,15 @@ class Node:
 
     columns: tuple[ColumnId, ...]
     rows: float
-    order: tuple[Ordering, ...] = ()
+    order: int = 0
+    """Its rows come by so many of the first keys that the node above has asked for."""
+    startup: float = 0.0
+    """The cost until its first row, in the unit of `costs`."""
+    cost: float = 0.0
+    """The cost of all rows."""
 
 
 # ---------------------------------------------------------------- access to tables
-
-
-class Match(NamedTuple):
-    """A key column equals a value, or (`many`) one of the elements of an array."""
-
-    expression: Expression
-    many: bool = False
-
-
-class Bound(NamedTuple):
-    """One end of a range."""
-
-    expression: Expression
-    inclusive: bool
-    of_right: bool = False
-    """See `Limit`."""
-
-
-class Search(NamedTuple):
-    """A question to a column of an inverted index: `function` of an operator, whose other operand is `value`."""
-
-    column: int
-    term_class: str
-    type_oid: int
-    function: str
-    place: int
-    value: Expression
-    condition: Expression
-
-
-@dataclass(frozen=True, slots=True)
-class Access:
-    """Which part of which index is read: its first columns equal `equal`, the next one lies between the bounds.
-
-    `point`: each combination of values is one key. `shard`: the shard key's values, where known. `merged`: the spans of
-    a hash index are merged, so that rows come in index order. `conditions` are what the access takes care of.
-    """
-
-    index: Index
-    equal: tuple[Match, ...] = ()
-    low: Bound | None = None
-    high: Bound | None = None
-    shard: tuple[Expression, ...] | None = None
-    point: bool = False
-    merged: bool = False
-    reverse: bool = False
-    conditions: tuple[Expression, ...] = ()
-    spans: int = 1
-    """Seeks that it takes."""
-    gradual: bool = False
-    """Whether only the first rows will probably be taken: few are read at first."""
-    searches: tuple[Search, ...] = ()
-    """Of an inverted index, instead of values and bounds."""
-
-    @property
-    def whole(self) -> bool:
-        """Whether everything is read."""
-        return not self.equal and self.low is None and self.high is None and not self.searches
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +46,33 @@ class TableScan(Node):
     attnums: tuple[int, ...]
     access: Access
     condition: Expression | None = None
+    index_only: bool = False
+    """Whether its columns are read from the keys of the index's entries, and no row is fetched."""
+    ordered: bool = False
+    """Whether anything above relies on the order of its keys."""
+    advice: str = ""
+    """A CREATE INDEX that would spare it most of its rows."""
+
+
+class Rival(NamedTuple):
+    """Another access for the rows of a scan, and the plan that gives them by it, in the scan's order."""
+
+    access: Access
+    plan: Node
+    pace: float
+    """It takes over when it has no more than so many entries for each row that the scan has read."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Race(Node):
+    """The rows of `scan`, until a rival turns out to have few entries beside those that the scan has read: then the
+    rest by that one. `key` is the column of the rows' keys."""
+
+    scan: TableScan
+    rivals: tuple[Rival, ...]
+    key: ColumnId
+    counts_first: bool
+    """Whether the rivals' entries are counted before the scan begins."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -240,6 +207,34 @@ class Apply(Node):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Parameter(Node):
+    """The input's rows. Before them, the one row of `value` is computed: its column is an outer one for the input."""
+
+    input: Node
+    value: Node
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Branch(Node):
+    """One of two plans for the same rows, by a condition that no row decides."""
+
+    guard: Expression
+    then: Node
+    otherwise: Node
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choice(Node):
+    """The first rows of an order, by whichever of two plans gets there. They take turns, each time with a larger
+    budget of rows to read; `budget` is the first. `sorting` is the number of the plan that serves without a LIMIT."""
+
+    plans: tuple[Node, Node]
+    sorting: int
+    top: Top
+    budget: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Materialize(Node):
     """Keeps the input's rows the first time, and gives them again each further time."""
 
@@ -293,6 +288,16 @@ class NestedLoop(Node):
     lateral: tuple[ColumnId, ...] = ()
 
 
+class Hashed(NamedTuple):
+    """The hash join that takes the rest of the left rows when more than `after` have been looked up."""
+
+    after: int
+    right: Node
+    left_keys: tuple[Expression, ...]
+    right_keys: tuple[Expression, ...]
+    condition: Expression | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexJoin(Node):
     """inner, left, semi or anti join by look-ups in an index: `scan.access` is over the left's columns."""
@@ -301,6 +306,7 @@ class IndexJoin(Node):
     left: Node
     scan: TableScan
     condition: Expression | None
+    hashed: Hashed | None = None
 
 
 # ---------------------------------------------------------------- many rows at once
@@ -315,6 +321,8 @@ class Aggregate(Node):
     calls: tuple[tree.AggregateCall, ...]
     sets: tuple[tuple[int, ...], ...] | None
     grouping: tuple[tuple[int, ...], ...]
+    presorted: tuple[Expression, ...] = ()
+    """The keys by which the input comes: groups go out whenever these change."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -334,7 +342,16 @@ class Sort(Node):
 
     input: Node
     keys: tuple[tree.SortKey, ...]
-    top: tuple[Expression | None, Expression | None] | None = None
+    top: Top | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TieSort(Node):
+    """ORDER BY of rows that come by its first keys already: only the rows that are equal in these are sorted."""
+
+    input: Node
+    keys: tuple[tree.SortKey, ...]
+    presorted: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -385,88 +402,6 @@ class With(Node):
 
 
 # ---------------------------------------------------------------- changes
-
-
-@dataclass(frozen=True, slots=True)
-class Referenced:
-    """A foreign key of a changed table, and the index of the other table that has the keys."""
-
-    key: ForeignKey
-    target: Table
-    index: Index
-    parts: ReferencedParts | None = None
-    """Where the target is partitioned."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReferencedParts:
-    """The partitions of a referenced table, by the values at `places` among the foreign key's columns."""
-
-    map: PartitionMap
-    places: tuple[int, ...]
-    partitions: dict[int, Referenced]
-
-
-@dataclass(frozen=True, slots=True)
-class Referencing:
-    """A foreign key of another table to a changed one.
-
-    `change` is how that table is changed by the key's actions, with its partitions. A key to a partitioned table is one
-    to each partition.
-    """
-
-    key: ForeignKey
-    change: TableChange
-    referenced: Referenced
-    """What the key refers to: the whole table of a partition."""
-
-
-@dataclass(frozen=True, slots=True)
-class Membership:
-    """A partition, `name` in `map`, whose rows belong there by the values of `key`, expressions over attnums."""
-
-    map: PartitionMap
-    name: int
-    key: tuple[Expression, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Partitions:
-    """Where the rows of a partitioned table go, by the values of `key`, expressions over attnums.
-
-    Also where those of a table and its descendants are.
-    """
-
-    map: PartitionMap | InheritanceMap
-    key: tuple[Expression, ...]
-    changes: dict[int, TableChange]
-    """Of each partition, by its oid."""
-    attnums: dict[int, dict[int, int]]
-    """Of each partition's columns, by those of the table."""
-
-
-@dataclass(frozen=True, slots=True)
-class TableChange:
-    """What changing a table's rows takes, expressions over column ids `row` (attnum -> id)."""
-
-    table: Table
-    schema: str
-    row: dict[int, ColumnId]
-    generated: tuple[tuple[int, Expression], ...]
-    checks: tuple[tuple[str, Expression], ...]
-    index_expressions: dict[int, tuple[Expression | None, ...]]
-    index_predicates: dict[int, Expression]
-    references: tuple[Referenced, ...]
-    referencing: list[Referencing] = field(compare=False, repr=False)
-    """Filled after all tables of a cycle are known. Nothing that compares or walks a plan follows it."""
-    defaults: dict[int, Expression]
-    domains: tuple[tuple[int, Expression], ...]
-    """(attnum, its value as one of the domain) of each column that is of a domain."""
-    within: tuple[Membership, ...] = ()
-    """Of a partition, at each level."""
-    partitions: Partitions | None = None
-    secured: bool = False
-    """Whether policies hide some rows from who changes them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -566,9 +501,15 @@ def children(node: Any) -> tuple[Node, ...]:
             return (left, right)
         case SetOperation(left=left, right=right):
             return (left, right)
-        case IndexJoin(left=left, scan=scan):
-            return (left, scan)
-        case Append(inputs=inputs):
+        case IndexJoin(left=left, scan=scan, hashed=hashed):
+            return (left, scan) if hashed is None else (left, scan, hashed.right)
+        case Parameter(input=inner, value=value):
+            return (inner, value)
+        case Branch(then=then, otherwise=otherwise):
+            return (then, otherwise)
+        case Race(scan=scan, rivals=rivals):
+            return (scan, *(rival.plan for rival in rivals))
+        case Append(inputs=inputs) | Choice(plans=inputs):
             return inputs
         case NearestScan(scan=scan) | VectorScan(scan=scan):
             return (scan,)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import tree
@@ -13,9 +14,13 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.plan.build import Builder
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.constants import GivenConstants, with_constants
+from shardforge.sql.plan.context import PATHS
+from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain import explain_lines
-from shardforge.sql.plan.logical import ColumnIds
-from shardforge.sql.plan.rules import apply_rules
+from shardforge.sql.plan.rules import RULES
+
+SWITCHES: Final = frozenset((*PATHS, *(rule.name for rule in RULES if not rule.needed)))
+"""The rules and paths that a session can switch off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +30,7 @@ class Plan:
     kind: str
     columns: tuple[OutputColumn, ...] | None
     root: nodes.Node
+    estimates: Estimates
     query: tree.Query | None = None
     """What was planned, unless it changes something: large queries are answered from columns."""
     failure: DatabaseError | None = None
@@ -34,26 +40,31 @@ class Plan:
 
     def explain(self, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
         """The lines of EXPLAIN; `annotation` adds what EXPLAIN ANALYZE found out."""
-        return explain_lines(self.root, annotation)
+        return explain_lines(self.root, self.estimates, annotation)
 
 
-def plan(bound: BoundStatement, catalog: CatalogSnapshot, *, replica: bool = False) -> Plan:
-    """The plan of a bound statement; `replica`: for a session whose replication role that is."""
+def plan(bound: BoundStatement, catalog: CatalogSnapshot, *, replica: bool = False, off: str = "") -> Plan:
+    """The plan of a bound statement; `replica`: for a session whose replication role that is.
+
+    `off` names the rules and paths that are not used, with commas between them, or is "all".
+    """
     bound, failure, given = with_constants(bound)
-    builder = Builder(catalog, ColumnIds(bound), ChangePlanner(catalog, replica=replica))
+    switched = SWITCHES if off == "all" else frozenset(off.split(","))
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica), switched)
     if isinstance(bound, tree.Query):
-        return Plan("select", bound.outputs, builder.query(bound), bound, failure, given)
+        return Plan("select", bound.outputs, builder.query(bound), builder.estimates, bound, failure, given)
     if isinstance(bound, tree.Merge):
-        return Plan("merge", None, _merge(bound, builder), failure=failure, given=given)
+        return Plan("merge", None, _merge(bound, builder), builder.estimates, failure=failure, given=given)
     root = builder.statement(bound)
-    return Plan(type(bound).__name__.lower(), bound.returning, root, failure=failure, given=given)
+    return Plan(type(bound).__name__.lower(), bound.returning, root, builder.estimates, failure=failure, given=given)
 
 
 def _merge(bound: tree.Merge, builder: Builder) -> nodes.Merge:
-    merged = builder.cte(replace(bound.merged, query=apply_rules(bound.merged.query, builder.ids)))
+    merged = builder.cte(replace(bound.merged, query=builder.rewritten(bound.merged.query)))
     return nodes.Merge(
         columns=(),
         rows=merged.plan.rows,
+        cost=merged.plan.cost,
         merged=merged,
         changes=tuple(map(builder.statement, bound.changes)),
         key=bound.key,

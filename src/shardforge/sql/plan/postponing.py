@@ -9,12 +9,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import columns_of
 
 
-def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[Expression, ...]] | None:
+def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[tuple[ColumnId, Expression], ...]] | None:
     """The ORDER BY without what can wait, and the select list over it; None when there is no such thing in it."""
     project = sort.input
     if not isinstance(project, tree.Project):
@@ -33,5 +33,5 @@ def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[Expression, ...]] | Non
         if isinstance(node, tree.ColumnRef) and node.column in inputs:
             early.setdefault(node.column, node)
     below = replace(sort, input=replace(project, outputs=tuple(early.items())))
-    outputs = tuple(late.get(column) or tree.ColumnRef(column, value.type) for column, value in project.outputs)
+    outputs = tuple((c, late.get(c) or tree.ColumnRef(c, value.type)) for c, value in project.outputs)
     return below, outputs

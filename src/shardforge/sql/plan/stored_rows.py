@@ -60,7 +60,9 @@ _INPUTS: Final[dict[type, tuple[str, ...]]] = {
     nodes.Filter: ("input",),
     nodes.Limit: ("input",),
     nodes.Sort: ("input",),
+    nodes.TieSort: ("input",),
     nodes.Materialize: ("input",),
+    nodes.Parameter: ("input",),
     nodes.Apply: ("input",),
     nodes.With: ("body",),
     nodes.HashJoin: ("left", "right"),
@@ -137,7 +139,7 @@ def _passes_on(node: Node) -> bool:
     """Whether the node's columns begin with those of its inputs, and come from no other plan."""
     if type(node) not in _INPUTS:
         return False
-    others = _others(node, (*_INPUTS[type(node)], "plan"))
+    others = _others(node, (*_INPUTS[type(node)], "plan", "value", "hashed"))
     passed = tuple(column for name in _passed_inputs(node) for column in getattr(node, name).columns)
     return node.columns[: len(passed)] == passed and not any(map(_holds_plan, others.values()))
 
@@ -173,6 +175,7 @@ class _Rewriter:
     def __init__(self) -> None:
         self._ids = count(STORED_ROW - 1, -1)
         """The ids of stored rows. The binder's are positive."""
+        self._rows: dict[ColumnId, ColumnId] = {}
 
     def values(self, node: Node) -> Node:
         """The node with its columns as values."""
@@ -185,6 +188,8 @@ class _Rewriter:
             return self._scan(node, needed, kept=kept)
         if type(node) is nodes.Project:
             return self._project(node, needed, kept=kept)
+        if isinstance(node, nodes.Race | nodes.Choice | nodes.Branch):
+            return self._rivals(node, needed, kept=kept)
         if _passes_on(node):
             return self._top(node, needed, kept=kept) if _is_top(node) else self._passing(node, needed, kept=kept)
         if isinstance(node, nodes.Modification | nodes.Merge):
@@ -208,21 +213,56 @@ class _Rewriter:
         if getattr(scan, "index_only", False):
             return _Carrying(scan, {})
         attnum_of = dict(zip(scan.columns, scan.attnums, strict=True))
-        late = [column for column in scan.columns if column not in needed]
-        if len(late) < CARRIED_MIN or min(scan.attnums) <= 0 or (kept and not covers(scan.table, scan.attnums)):
+        stored = {column: attnum for column, attnum in attnum_of.items() if attnum > 0}
+        if len(stored.keys() - needed) < CARRIED_MIN or scan.index_only or min(scan.attnums) < 0:
+            return _Carrying(scan, {})
+        if kept and not covers(scan.table, scan.attnums):
             return _Carrying(scan, {})
         fields = _others(scan, ())
-        looked_at = needed | walk.references(tuple(fields.values()))
-        early = [column for column in scan.columns if column in looked_at]
-        row = tree.ColumnRef(ColumnId(next(self._ids)), oids.BYTEA)
+        looked_at = needed | walk.references(scan.condition)
+        early = [column for column in scan.columns if column in looked_at or column not in stored]
+        row = tree.ColumnRef(self._row_column(scan), oids.BYTEA)
         fields["attnums"] = (*[attnum_of[column] for column in early], STORED_ROW)
         table = scan.table
         codec = RowCodec(table.layouts, missing_values(table))
         places = {attnum: (position, oid) for position, (attnum, oid) in enumerate(table.layouts[-1])}
         return _Carrying(
-            CarryingScan(columns=(*early, row.column), order=scan.order, carried=scan.attnums, **fields),
-            {column: StoredField(row, codec, *places[attnum]) for column, attnum in attnum_of.items()},
+            CarryingScan(columns=(*early, row.column), order=scan.order, carried=tuple(stored.values()), **fields),
+            {column: StoredField(row, codec, *places[attnum]) for column, attnum in stored.items()},
         )
+
+    def _row_column(self, scan: nodes.TableScan) -> ColumnId:
+        """The id of a scan's stored row. Rival scans for the same columns have the same."""
+        known = next((self._rows[column] for column in scan.columns if column in self._rows), None)
+        row = known or ColumnId(next(self._ids))
+        self._rows.update(dict.fromkeys(scan.columns, row))
+        return row
+
+    def _alike(self, plan: Node, model: Node, needed: set[ColumnId], *, kept: bool) -> Node | None:
+        """A rival plan with the columns that `model` has been given; None if it cannot carry the same rows."""
+        found, fields = self.carrying(plan, needed, kept=kept)
+        return _decoded(found, fields, model.columns) if set(model.columns) <= {*found.columns, *fields} else None
+
+    def _rivals(
+        self, node: nodes.Race | nodes.Choice | nodes.Branch, needed: set[ColumnId], *, kept: bool
+    ) -> _Carrying:
+        """A node with several plans for the same rows: all carry them, or none."""
+        first, *others = nodes.children(node)
+        model, fields = self.carrying(first, needed | {node.key} if isinstance(node, nodes.Race) else needed, kept=kept)
+        plans = [plan for other in others if (plan := self._alike(other, model, needed, kept=kept)) is not None]
+        if len(plans) < len(others):
+            model, fields, plans = self.values(first), {}, [self.values(other) for other in others]
+        changes: dict[str, Any] = {"columns": model.columns}
+        if isinstance(node, nodes.Race):
+            changes |= {
+                "scan": model,
+                "rivals": tuple(r._replace(plan=p) for r, p in zip(node.rivals, plans, strict=True)),
+            }
+        elif isinstance(node, nodes.Choice):
+            changes["plans"] = (model, *plans)
+        else:
+            changes |= {"then": model, "otherwise": plans[0]}
+        return _Carrying(_changed(node, changes), fields)
 
     def _project(self, node: nodes.Project, needed: set[ColumnId], *, kept: bool) -> _Carrying:
         passed = [_passed(output) for output in node.outputs]
@@ -250,11 +290,13 @@ class _Rewriter:
 
     def _passing(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
         names = _INPUTS[type(node)]
-        others = _others(node, names)
+        others = _others(node, (*names, "hashed"))
         changes = self._below(others)
         looked_at = needed | walk.references(tuple(others.values()))
         if isinstance(node, nodes.IndexJoin):
             looked_at |= walk.references(node.scan) - set(node.scan.columns)
+            if (hashed := node.hashed) is not None:
+                looked_at |= walk.references((hashed.left_keys, hashed.right_keys, hashed.condition))
         elif isinstance(node, nodes.NestedLoop):
             looked_at.update(node.lateral)
         elif isinstance(node, nodes.Apply):
@@ -269,6 +311,11 @@ class _Rewriter:
                 changes[name] = self.values(below)
                 continue
             changes[name], found = self.carrying(below, looked_at, kept=kept or _keeps(node, name))
+            if name == "scan" and isinstance(node, nodes.IndexJoin) and node.hashed is not None:
+                right = self._alike(node.hashed.right, changes[name], looked_at, kept=False)
+                if right is None:
+                    changes[name], found, right = below, {}, self.values(node.hashed.right)
+                changes["hashed"] = node.hashed._replace(right=right)
             fields.update(found)
             columns += changes[name].columns
             width += len(below.columns)

@@ -15,7 +15,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.functions.registry import needs_leader
 from shardforge.sql.plan import nodes
-from shardforge.sql.plan.estimate import FUNCTION_ROWS
+from shardforge.sql.plan.estimate import UNKNOWN_ROWS
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.session.plan_cache.prepared import Prepared
 
 ROWS_MAX: Final = 500
@@ -58,17 +59,31 @@ def _parts(plan: Any) -> Iterator[Any]:
     left = [plan]
     while left:
         part = left.pop()
-        if isinstance(part, nodes.TableChange):
+        if isinstance(part, TableChange):
             yield part
             evaluated = (part.defaults, part.index_predicates, part.index_expressions)
             yield from walk.nodes((part.generated, part.checks, part.domains))
             yield from walk.nodes([tuple(expressions.values()) for expressions in evaluated])
+        elif (first := _first_way(part)) is not None:
+            left += first
         elif isinstance(part, tuple | list):
             left += part
         elif not isinstance(part, tree.Const) and (names := walk.field_names(type(part))) is not None:
             yield part
             left += [getattr(part, name) for name in names]
             yield_point()
+
+
+def _first_way(part: Any) -> tuple[Any, ...] | None:
+    """Of a node that may change to another plan, the plan that runs first. The others have the same expressions."""
+    match part:
+        case nodes.Race(scan=scan, rivals=rivals, counts_first=counts_first):
+            return (rivals[0].plan if counts_first else scan,)
+        case nodes.Choice(plans=(first, _)) | nodes.Branch(then=first):
+            return (first,)
+        case nodes.Hashed():
+            return ()
+    return None
 
 
 def _is_here(part: Any) -> bool:
@@ -80,12 +95,12 @@ def _is_here(part: Any) -> bool:
         case nodes.ValuesScan(lists=lists):
             return len(lists) <= INSERTED_MAX
         case nodes.FunctionScan(rows=rows):
-            return rows <= FUNCTION_ROWS
+            return rows <= UNKNOWN_ROWS
         case tree.ListedRows():
             return False
         case nodes.LockRows(policy=policy):
             return policy != "skip"  # a run that begins again gives locks back, which only the leading node can do
-        case nodes.TableChange():
+        case TableChange():
             return _changes_here(part)
         case nodes.Delete(change=change):
             return not change.referencing
@@ -107,7 +122,7 @@ def known_here(proc: int, name: str) -> bool:
     return not needs_leader(row)
 
 
-def _changes_here(change: nodes.TableChange) -> bool:
+def _changes_here(change: TableChange) -> bool:
     table = change.table
     if table.triggers or table.temporary_session or change.partitions is not None:
         return False

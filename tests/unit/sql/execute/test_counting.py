@@ -64,8 +64,8 @@ def test_the_ends_of_indexes_are_the_least_and_the_greatest() -> None:
             assert await run(session, ends) == [(1, 9, -7, 7, "ab", "x!", 9)]
             assert await run(session, alone) == [(-7, "x", 10)]
             plan = "\n".join(line for (line,) in await run(session, f"EXPLAIN {alone}"))
-            assert "Index Scan using t_a_idx" in plan
-            assert "Aggregate" not in plan
+            assert "Scan using t_a_idx" in plan
+            assert plan.count("Limit") == 3
             await run(session, "BEGIN")
             await run(session, "DELETE FROM t WHERE id = 9")
             assert await run(session, "SELECT max(id) FROM t") == [(3,)]

@@ -76,7 +76,7 @@ async def test_answers_are_those_of_rows_that_are_decoded_at_once(monkeypatch: p
 async def test_a_scan_decodes_only_what_is_looked_at() -> None:
     async with loaded() as session:
         scans = carrying_scans(session, QUERIES[2])
-        assert {scan.table.name: len(scan.columns) - 1 for scan in scans} == {"person": 2, "town": 2}
+        assert {scan.table.name: len(scan.columns) - 1 for scan in scans} == {"person": 1, "town": 2}
         assert not carrying_scans(session, "SELECT id, name, rank, town FROM person ORDER BY -id"), "all would be kept"
 
 

@@ -31,7 +31,7 @@ async def plan_of(node: Node, query: str) -> list[str]:
 @given_by(on_node)
 async def test_a_subquery_is_computed_for_the_rows_that_the_join_leaves(node: Node) -> None:
     plan = await plan_of(node, "SELECT v.n FROM v JOIN t ON t.id = v.id OR t.parent = v.id")
-    assert _line_of(plan, "Apply") < _line_of(plan, "Nested Loop")
+    assert _line_of(plan, "Apply") < _line_of(plan, "Join")
 
 
 @given_by(on_node)

@@ -29,6 +29,8 @@ class Scan:
     """The bound at each level, for a partition that is read as a part of its table."""
     part: bool = False
     """Whether the table is read as a partition or descendant of the one that is named."""
+    passed: frozenset[ColumnId] | None = None
+    """The columns that are used above its own conditions, once the planner knows them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.plan.nodes import TableChange
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.registry import output_function
 
 SHOWN_CHARACTERS = 64

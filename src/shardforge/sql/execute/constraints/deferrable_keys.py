@@ -22,7 +22,7 @@ from shardforge.sql.execute.constraints.due_checks import DueChecks
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
-from shardforge.sql.plan.nodes import TableChange
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
-from shardforge.sql.plan.nodes import TableChange
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import output_function, sort_key
 from shardforge.sql.types.values import Range

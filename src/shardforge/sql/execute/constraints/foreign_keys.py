@@ -21,7 +21,7 @@ from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
-from shardforge.sql.plan.nodes import Referenced, TableChange
+from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

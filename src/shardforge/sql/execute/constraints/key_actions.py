@@ -30,7 +30,7 @@ from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, 
 from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.plan.nodes import Referencing, TableChange
+from shardforge.sql.plan.table_changes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 SCANS_MAX: Final = 32

@@ -9,7 +9,7 @@ from shardforge.errors import unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
 from shardforge.sql.execute.dml.rowwriter import with_text_keys
-from shardforge.sql.plan.nodes import Referenced
+from shardforge.sql.plan.table_changes import Referenced
 
 
 class ReferencedKeys:

@@ -26,7 +26,7 @@ from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.plan.nodes import TableChange
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.registry import output_function
 
 

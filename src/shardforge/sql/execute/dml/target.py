@@ -21,7 +21,7 @@ from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter
 from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
-from shardforge.sql.plan.nodes import TableChange
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -53,6 +53,8 @@ class LockedSource:
         """The row security tests for the existing rows."""
         self._table: TableScanOperator | None = None
         """The scan, when there is nothing else: a row's key and value say all of the source row."""
+        if isinstance(source, nodes.Race):  # its rivals give the same rows
+            source = source.scan
         if isinstance(source, nodes.TableScan):
             self._table = TableScanOperator(source)
             if source.access.point and source.access.index.primary:

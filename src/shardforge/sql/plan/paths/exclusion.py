@@ -28,7 +28,7 @@ from shardforge.sql.catalog.partitioning import (
     PartitionMap,
 )
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.paths.access import column_conditions
+from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.values import Array
 
@@ -66,20 +66,20 @@ def _found(table: Table, conditions: list[tree.Expression]) -> Iterator[tree.Wit
     scan = tree.Scan(table, "", tuple((ColumnId(column.id), column.id) for column in table.columns))
     limits: dict[int, tuple[bytes, bytes]] = {}
     types = {c.id: c.type_oid for c in table.columns if can_be_key(c.type_oid) and locale_of(c.collation) is None}
-    for item in column_conditions(scan, conditions):
-        if item.attnum not in types or not isinstance(item.value, tree.Const) or item.value.value is None:
+    for item in column_terms(scan, conditions):
+        if item.place not in types or not isinstance(item.value, tree.Const) or item.value.value is None:
             continue
-        encode = key_encoder([(types[item.attnum], False, False)])
+        encode = key_encoder([(types[item.place], False, False)])
         value: Any = item.value.value
         keys = sorted(encode([one]) for one in (value.elements if item.many else (value,)) if one is not None)
         if not keys or isinstance(value, Array) is not item.many:
             continue
-        lower, upper = limits.get(item.attnum, (_BELOW_ALL, ABOVE_ALL))
+        lower, upper = limits.get(item.place, (_BELOW_ALL, ABOVE_ALL))
         if item.strategy >= EQUAL:
             lower = max(lower, keys[0] + (ABOVE_ALL if item.strategy == GREATER else b""))
         if item.strategy <= EQUAL:
             upper = min(upper, keys[-1] + (b"" if item.strategy == LESS else ABOVE_ALL))
-        limits[item.attnum] = lower, upper
+        limits[item.place] = lower, upper
     for attnum, (lower, upper) in limits.items():
         partitioning = Partitioning(RANGE, (PartitionColumn(attnum, type_oid=types[attnum]),))
         bound = PartitionBound(table.id, "", lower=lower, upper=upper)

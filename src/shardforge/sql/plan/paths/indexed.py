@@ -1,8 +1,7 @@
 """Expressions and conditions of indexes, as they stand in a query.
 
 Index expressions are stored as text over the table's columns. A query's expression means the same when it is the same
-tree, its columns named by their numbers in the table. A partial index holds every row that a query wants when the
-query's conditions have all those of the index among them.
+tree over the same columns.
 """
 
 from __future__ import annotations
@@ -14,8 +13,9 @@ from typing import Any
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of
+from shardforge.sql.plan.logical import substitute
 from shardforge.sql.types.base import STORED_TEXT
 
 _Shape = tuple[tuple[int, str, int, int], ...]
@@ -69,24 +69,14 @@ def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) ->
     return walk.rewrite(expression, change)  # type: ignore[no-any-return]
 
 
-def holds_all(scan: tree.Scan, index: Index, conditions: Sequence[Expression]) -> bool:
-    """Whether a partial index has every row for which the conditions hold."""
-    if index.predicate is None:
-        return True
-    predicate = stored(scan.table, index.predicate)
-    if predicate is None:
-        return False
-    given = [by_number(scan, condition) for condition in conditions]
-    return all(part in given or _follows(part, given) for part in walk.conjuncts(predicate))
-
-
-def _follows(part: Expression, given: Sequence[Expression]) -> bool:
-    """`x IS NOT NULL` follows from any comparison of x."""
-    return (
-        isinstance(part, tree.NullTest)
-        and part.negated
-        and any(isinstance(other, tree.Call) and other.strict and part.arg in other.args for other in given)
-    )
+def over_scan(scan: tree.Scan, text: str) -> Expression | None:
+    """Stored text over a scan's columns. One that the scan does not read gets a negative id."""
+    expression = stored(scan.table, text)
+    if expression is None:
+        return None
+    ids = {attnum: column for column, attnum in scan.columns}
+    columns = walk.references(expression)
+    return substitute(expression, {attnum: tree.ColumnRef(ColumnId(ids.get(attnum, -attnum)), 0) for attnum in columns})
 
 
 def texts_of(table: Table) -> list[str]:

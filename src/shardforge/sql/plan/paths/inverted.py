@@ -11,14 +11,12 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class
+from shardforge.sql.plan.accesses import Access, Search
 from shardforge.sql.plan.comparisons import EQUAL, same_key, strategy_of, without_relabel
-from shardforge.sql.plan.nodes import Access, Search
-from shardforge.sql.plan.paths import indexed
+from shardforge.sql.plan.paths.indexed import over_scan
 
-SHARE: Final = 0.01
-"""Of the rows, that a question lets pass."""
 SEEKS: Final = 3
-"""That a question takes."""
+"""The seeks that a question takes."""
 
 
 def inverted_access(scan: tree.Scan, index: Index, conditions: Sequence[Expression]) -> Access | None:
@@ -29,7 +27,8 @@ def inverted_access(scan: tree.Scan, index: Index, conditions: Sequence[Expressi
         for condition in conditions
         for search in _searches(scan, part, number, name, type_oid, condition)
     )
-    return Access(index, searches=searches, spans=SEEKS * len(searches)) if searches else None
+    asked = tuple(search.condition for search in searches)
+    return Access(index, searches=searches, asked=asked, spans=SEEKS * len(searches)) if searches else None
 
 
 def _searches(
@@ -64,5 +63,5 @@ def _is_indexed(scan: tree.Scan, part: IndexColumn, expression: Expression) -> b
     plain = without_relabel(expression)
     if part.expression is None:
         return isinstance(plain, tree.ColumnRef) and dict(scan.columns).get(plain.column) == part.column_id
-    wanted = indexed.stored(scan.table, part.expression)
-    return wanted is not None and without_relabel(wanted) == indexed.by_number(scan, plain)
+    wanted = over_scan(scan, part.expression)
+    return wanted is not None and without_relabel(wanted) == plain

@@ -14,8 +14,8 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.geometry.extents import EXTENTS
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.paths.index_order import readable
 from shardforge.sql.plan.paths.indexed import numbered, stored
+from shardforge.sql.plan.paths.indexes import readable
 from shardforge.sql.types import oids
 
 _SMALL: Final = 1000

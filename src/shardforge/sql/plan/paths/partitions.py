@@ -17,11 +17,9 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.logical import Relation, substitute
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.paths.access import best_path, column_conditions, table_rows
 from shardforge.sql.plan.paths.exclusion import ranges_of
-from shardforge.sql.plan.paths.index_order import readable
+from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.plan.rules.early_limits import rows_needed
-from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types.values import Array
 
 
@@ -47,14 +45,14 @@ def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnap
     """The conditions of a scan, with what tells whether a partition has to be read at all; None: it has not."""
     if not scan.part:
         return conditions
-    known = column_conditions(scan, conditions)
+    known = column_terms(scan, conditions)
     added: list[Any] = []
     for level in (scan.within or ranges_of(catalog, scan.table)) if known else ():
         places = {attnum: place for place, attnum in enumerate(level.attnums) if attnum}
-        about = [item for item in known if item.attnum in places]
+        about = [item for item in known if item.place in places]
         if not about:
             continue
-        tests = tuple(Test(places[item.attnum], item.strategy, item.many) for item in about)
+        tests = tuple(Test(places[item.place], item.strategy, item.many) for item in about)
         test = MayHold(level.map, level.name, tests, tuple(item.value for item in about))
         values = [value.value for value in test.args if isinstance(value, tree.Const)]
         if len(values) < len(test.args):
@@ -83,27 +81,6 @@ def _are_partitions(relation: Relation) -> bool:
     while isinstance(relation, tree.Project | tree.Filter):
         relation = relation.input
     return isinstance(relation, tree.Scan) and relation.part
-
-
-def sought_in_partitions(left: Node, right: Relation, conditions: list[Expression]) -> Relation | None:
-    """The right side of a join, a partitioned table, as what is sought for one row of the left side.
-
-    None where it is no such table, or where reading all of it once costs less than looking into each partition for
-    each row.
-    """
-    condition = walk.conjunction(conditions)
-    if condition is None or not isinstance(right, tree.SetOperation) or not _are_partitions(right):
-        return None
-    sought = push_down_conditions(tree.Filter(right, condition))
-    once, whole = 0.0, 0.0
-    for node in walk.nodes(sought):
-        if isinstance(node, tree.Filter) and isinstance(node.input, tree.Scan):
-            path = best_path(node.input, walk.conjuncts(node.condition), readable)
-            if path.access.whole:
-                return None
-            once += path.cost + 1.0
-            whole += table_rows(node.input.table)
-    return sought if left.rows * once <= whole + left.rows else None
 
 
 def first_of_each(sort: tree.Sort, top: tuple[Expression | None, Expression | None]) -> Relation:

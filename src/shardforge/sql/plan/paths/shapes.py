@@ -17,7 +17,6 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan.comparisons import GREATER_EQUAL, LESS_EQUAL, without_relabel
-from shardforge.sql.plan.nodes import Access
 from shardforge.sql.types import oids
 
 LEFT, RIGHT = 0, 1
@@ -86,8 +85,3 @@ def edge_limits(condition: Expression, place_of: Callable[[Expression], int | No
         if limits.high is not None:
             yield place, LESS_EQUAL, Edge(other, limits.high, is_lower=False)
         return
-
-
-def keeps_shapes(access: Access) -> bool:
-    """Whether shapes are looked up by where they are."""
-    return any(bound is not None and isinstance(bound.expression, Edge) for bound in (access.low, access.high))

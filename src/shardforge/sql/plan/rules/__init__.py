@@ -1,29 +1,120 @@
-"""The rewriting rules, in the order in which they apply: functions from tree to tree that keep the meaning."""
+"""The rewriting rules: functions from tree to tree that keep the meaning. `RULES` has them in their order.
+
+`tests/golden/plans` has a file for each rule, with plans before and after it. A session can switch off each rule that
+is not `needed`, and its answers stay the same.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final, NamedTuple
 
+from shardforge.sql.bind import tree
 from shardforge.sql.plan.logical import ColumnIds, Relation
-from shardforge.sql.plan.rules.extremes import read_ends_of_indexes
-from shardforge.sql.plan.rules.joinorder import order_joins
+from shardforge.sql.plan.rules.common_arms import factor_or
+from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
+from shardforge.sql.plan.rules.equalities import pass_on_equalities
+from shardforge.sql.plan.rules.inlining import inline_with
+from shardforge.sql.plan.rules.late_subqueries import limits_before_subqueries
+from shardforge.sql.plan.rules.parameters import subqueries_as_parameters
+from shardforge.sql.plan.rules.projections import lift_projections
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.plan.rules.routines import compute_routines_first
-from shardforge.sql.plan.rules.subqueries import extract_subqueries
+from shardforge.sql.plan.rules.subqueries import subqueries_as_columns, subqueries_as_joins
+from shardforge.sql.plan.rules.unused import without_unused_columns, without_unused_joins
 
-Rule = Callable[[Relation, ColumnIds], Relation]
 
-RULES: tuple[Rule, ...] = (
-    read_ends_of_indexes,
-    extract_subqueries,
-    compute_routines_first,
-    lambda relation, ids: push_down_conditions(relation),
-    lambda relation, ids: order_joins(relation),
+class Scope(NamedTuple):
+    """The statement of which a relation is a part."""
+
+    statement: tree.BoundStatement
+    ids: ColumnIds
+
+
+class Rule(NamedTuple):
+    """A rewriting rule."""
+
+    name: str
+    reason: str
+    apply: Callable[[Relation, Scope], Relation]
+    needed: bool = False
+    """Whether the executor depends on it."""
+
+
+RULES: Final = (
+    Rule(
+        "inline_with",
+        "A WITH query that is read once becomes a subquery, so that conditions reach its tables.",
+        lambda relation, scope: inline_with(relation, scope.statement),
+    ),
+    Rule(
+        "subqueries_as_joins",
+        "EXISTS and IN become semi and anti joins, so that either side can drive the other.",
+        lambda relation, scope: subqueries_as_joins(relation, scope.ids),
+    ),
+    Rule(
+        "subqueries_as_columns",
+        "Any other subquery becomes a column, because an expression cannot run a plan.",
+        lambda relation, scope: subqueries_as_columns(relation, scope.ids),
+        needed=True,
+    ),
+    Rule(
+        "subqueries_as_parameters",
+        "A subquery in a condition that no row decides is run first, so that an index can be asked for its value.",
+        lambda relation, _: subqueries_as_parameters(relation),
+    ),
+    Rule(
+        "routines_first",
+        "Functions of users are computed below aggregates and windows, which cannot wait for them.",
+        lambda relation, scope: compute_routines_first(relation, scope.ids),
+        needed=True,
+    ),
+    Rule(
+        "factor_or",
+        "What all arms of an OR have in common is a condition of its own, so that it can join or narrow an index.",
+        lambda relation, _: factor_or(relation),
+    ),
+    Rule(
+        "push_conditions",
+        "Conditions go down to the tables, and an outer join whose NULL rows they reject becomes an inner join.",
+        lambda relation, _: push_down_conditions(relation),
+    ),
+    Rule(
+        "lift_projections",
+        "The select lists of views and subqueries go above joins, so that all tables take part in one join order.",
+        lambda relation, _: lift_projections(relation),
+    ),
+    Rule(
+        "pass_equalities",
+        "A value that one side of a join equals is passed to the other, even into a grouping.",
+        lambda relation, _: pass_on_equalities(relation),
+    ),
+    Rule(
+        "drop_joins",
+        "A left join goes when it adds one row at most, and nobody looks at that row.",
+        lambda relation, _: without_unused_joins(relation),
+    ),
+    Rule(
+        "limit_before_joins",
+        "A LIMIT goes below left joins that do not decide the order, so that only its rows are joined.",
+        lambda relation, _: limits_before_outer_joins(relation),
+    ),
+    Rule(
+        "limit_before_subqueries",
+        "Subqueries of the select list are computed only for the rows that a LIMIT leaves.",
+        lambda relation, _: limits_before_subqueries(relation),
+    ),
+    Rule(
+        "drop_columns",
+        "Columns and subqueries that nobody looks at are not read, so that an index alone may answer.",
+        lambda relation, _: without_unused_columns(relation),
+    ),
 )
 
 
-def apply_rules(relation: Relation, ids: ColumnIds) -> Relation:
-    """`relation` after every rule."""
+def apply_rules(relation: Relation, scope: Scope, off: frozenset[str]) -> Relation:
+    """`relation` after every rule that is not switched off."""
     for rule in RULES:
-        relation = rule(relation, ids)
+        if rule.needed or rule.name not in off:
+            relation = rule.apply(relation, scope)
     return relation

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.plan.logical import Relation, columns_of, substitute
+from shardforge.sql.plan.logical import Relation, columns_of, substitute, with_inputs
 from shardforge.sql.types import oids
 
 
@@ -20,13 +20,22 @@ def rows_needed(limit: Expression, offset: Expression | None) -> Expression:
     """How many rows a LIMIT reads, those that it skips included; NULL, which is all, where that is no bigint."""
     if offset is None:
         return limit
+    match limit, offset:
+        case tree.Const(value=int() as taken), tree.Const(value=int() as skipped) if min(taken, skipped) >= 0:
+            return tree.Const(taken + skipped if taken + skipped < 1 << 62 else None, oids.INT8)
     most = tree.Const(1 << 62, oids.INT8)
     small = tuple(tree.Call(469, (part, most), oids.BOOL, name="int8lt") for part in (limit, offset))
     both = tree.Call(463, (limit, offset), oids.INT8, name="int8pl")
     return tree.Case(((tree.BoolOp("and", small), both),), None, oids.INT8)
 
 
-def limit_before_outer_joins(limit: tree.Limit) -> tree.Limit:
+def limits_before_outer_joins(relation: Relation) -> Relation:
+    """The rule."""
+    relation = with_inputs(relation, limits_before_outer_joins)
+    return _limit(relation) if isinstance(relation, tree.Limit) else relation
+
+
+def _limit(limit: tree.Limit) -> tree.Limit:
     """The same, with the LIMIT and its order also below the left joins whose right sides do not decide the order."""
     above, sort = (limit.input, limit.input.input) if isinstance(limit.input, tree.Project) else (None, limit.input)
     if limit.limit is None or limit.with_ties or not isinstance(sort, tree.Sort):

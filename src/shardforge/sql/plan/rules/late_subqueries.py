@@ -1,9 +1,8 @@
-"""Subqueries in select lists are computed for the rows that a join or a LIMIT leaves.
+"""Subqueries in select lists are computed for the rows that a LIMIT leaves.
 
-    SELECT ... FROM (SELECT id, (SELECT ... WHERE x = a.id) AS s FROM a) v JOIN b ON v.id = b.id
     SELECT id, (SELECT ... WHERE x = a.id) AS s FROM a ORDER BY y LIMIT 20
 
-`s` is of no use to the join or the sort, which may leave few rows of `a`. So the subquery's `Apply` goes above them.
+`s` is of no use to the sort. So the subquery's `Apply` goes above the LIMIT.
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
 
@@ -15,20 +14,20 @@ from dataclasses import dataclass, replace
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, Relation, columns_of, substitute
+from shardforge.sql.plan.logical import Apply, Relation, columns_of, passing_on, substitute, with_inputs
 
 
 @dataclass(frozen=True, slots=True)
-class Late:
-    """What one input of a join leaves for later."""
+class _Late:
+    """The part of a select list that is left for later."""
 
     applies: tuple[Apply, ...]
     """From the lowest to the highest."""
     outputs: tuple[tuple[ColumnId, Expression], ...]
 
 
-def postpone_subqueries(relation: Relation, conditions: Sequence[Expression]) -> tuple[Relation, Late] | None:
-    """An input of a join under `conditions` without subqueries that they do not use; None when it has no such."""
+def _postponed(relation: Relation, keys: Sequence[Expression]) -> tuple[Relation, _Late] | None:
+    """The input of a sort without the subqueries that its keys do not use; None when it has no such."""
     if not isinstance(relation, tree.Project):
         return None
     relation = _flat(relation)
@@ -41,7 +40,7 @@ def postpone_subqueries(relation: Relation, conditions: Sequence[Expression]) ->
         made.add(inner.column)
         applies.append(inner)
         inner = inner.input
-    used = walk.references(tuple(conditions))
+    used = walk.references(tuple(keys))
     late = {
         column: value
         for column, value in relation.outputs
@@ -67,29 +66,32 @@ def postpone_subqueries(relation: Relation, conditions: Sequence[Expression]) ->
         if column in wanted:
             early.setdefault(column, tree.ColumnRef(column, 0))
     lighter = replace(relation, input=below, outputs=tuple(early.items()))
-    return lighter, Late(tuple(reversed(later)), tuple(late.items()))
+    return lighter, _Late(tuple(reversed(later)), tuple(late.items()))
 
 
-def with_late_subqueries(relation: Relation, late: Sequence[Late]) -> Relation:
-    """The joined rows with what their inputs have left for later."""
-    outputs: dict[ColumnId, Expression] = {column: tree.ColumnRef(column, 0) for column in columns_of(relation)}
-    for part in late:
-        for apply in part.applies:
-            relation = replace(apply, input=relation)
-        outputs.update(part.outputs)
+def _with_late(relation: Relation, late: _Late) -> Relation:
+    outputs = dict(passing_on(columns_of(relation))) | dict(late.outputs)
+    for apply in late.applies:
+        relation = replace(apply, input=relation)
     return tree.Project(relation, tuple(outputs.items()))
 
 
-def limit_before_subqueries(limit: tree.Limit) -> Relation:
+def limits_before_subqueries(relation: Relation) -> Relation:
+    """The rule."""
+    relation = with_inputs(relation, limits_before_subqueries)
+    return _limit(relation) if isinstance(relation, tree.Limit) else relation
+
+
+def _limit(limit: tree.Limit) -> Relation:
     """The first rows by an order that no subquery decides, and then the subqueries for these."""
     above, sort = (limit.input, limit.input.input) if isinstance(limit.input, tree.Project) else (None, limit.input)
     if not isinstance(sort, tree.Sort) or walk.is_volatile(above):
         return limit
-    postponed = postpone_subqueries(sort.input, tuple(key.expression for key in sort.keys))
+    postponed = _postponed(sort.input, tuple(key.expression for key in sort.keys))
     if postponed is None:
         return limit
     lighter, late = postponed
-    made = with_late_subqueries(replace(limit, input=replace(sort, input=lighter)), [late])
+    made = _with_late(replace(limit, input=replace(sort, input=lighter)), late)
     return made if above is None else replace(above, input=made)
 
 

@@ -6,7 +6,7 @@ an inner join. Right joins are turned into left joins.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from shardforge.scheduler.yielding import yield_point
@@ -14,7 +14,16 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, Relation, columns_of, substitute
+from shardforge.sql.plan.logical import (
+    Apply,
+    Parameter,
+    Relation,
+    columns_of,
+    rejects_null,
+    substitute,
+    with_conditions,
+    with_query,
+)
 
 Conditions = list[Expression]
 
@@ -28,63 +37,59 @@ def _push(relation: Relation, conditions: Conditions) -> Relation:
     yield_point()
     match relation:
         case tree.Filter(input=inner, condition=condition):
-            parts = walk.conjuncts(condition)
+            parts = _parts(condition)
             staying = [part for part in parts if walk.is_volatile(part)]
             moving = [part for part in parts if not walk.is_volatile(part)]
-            return _filtered(_push(inner, moving + conditions), staying)
+            return with_conditions(_push(inner, moving + conditions), staying)
         case tree.AllowedRows(input=inner):
             down = [part for part in conditions if is_discreet(part)]
-            return _filtered(_push(inner, down), [part for part in conditions if part not in down])
+            return with_conditions(
+                tree.AllowedRows(_push(inner, down)), [part for part in conditions if part not in down]
+            )
         case tree.Project(input=inner, outputs=outputs):
             down, up = _through(conditions, dict(outputs), set(dict(outputs)))
-            return _filtered(replace(relation, input=_push(inner, down)), up)
+            return with_conditions(replace(relation, input=_push(inner, down)), up)
         case tree.Join():
             return _join(relation, conditions)
         case Apply(input=inner, column=column):
             down, up = _split(conditions, lambda used: column not in used)
-            return _filtered(_apply(replace(relation, input=_push(inner, down))), up)
+            return with_conditions(_apply(replace(relation, input=_push(inner, down))), up)
         case tree.Aggregate(input=inner, keys=keys, sets=sets):
             own = set(columns_of(relation))
             down, up = ([], conditions) if sets is not None else _through(conditions, dict(keys), own)
-            return _filtered(replace(relation, input=_push(inner, down)), up)
+            return with_conditions(replace(relation, input=_push(inner, down)), up)
         case tree.Window(input=inner, partition_by=partition_by):
             fixed = {e.column for e in partition_by if isinstance(e, tree.ColumnRef)}
             own = {column for column, _ in relation.calls}
             inputs = set(columns_of(inner))
             down, up = _split(conditions, lambda used: used & (inputs | own) <= fixed and bool(used))
-            return _filtered(replace(relation, input=_push(inner, down)), up)
+            return with_conditions(replace(relation, input=_push(inner, down)), up)
+        case Parameter(input=inner):
+            return _apply(replace(relation, input=_push(inner, conditions)))
         case tree.Sort(input=inner) | tree.LockRows(input=inner) | tree.Distinct(input=inner, on=()):
             return replace(relation, input=_push(inner, conditions))
         case tree.SetOperation():
             return _set_operation(relation, conditions)
         case tree.With(ctes=ctes, body=body):
-            return replace(relation, ctes=tuple(map(_cte, ctes)), body=_push(body, conditions))
+            pushed = tuple(with_query(cte, push_down_conditions) for cte in ctes)
+            return replace(relation, ctes=pushed, body=_push(body, conditions))
         case tree.Limit(input=inner) | tree.ProjectSet(input=inner) | tree.Distinct(input=inner):
-            return _filtered(replace(relation, input=_push(inner, [])), conditions)
-    return _filtered(relation, conditions)
+            return with_conditions(replace(relation, input=_push(inner, [])), conditions)
+    return with_conditions(relation, conditions)
 
 
-def _filtered(relation: Relation, conditions: Conditions) -> Relation:
-    condition = walk.conjunction(conditions)
-    return relation if condition is None else tree.Filter(relation, condition)
+def _parts(condition: Expression | None) -> Conditions:
+    """The parts of an AND, without `ON true`."""
+    return [part for part in walk.conjuncts(condition) if not (isinstance(part, tree.Const) and part.value is True)]
 
 
-def _apply(apply: Apply) -> Apply:
+def _apply(apply: Apply | Parameter) -> Relation:
     subquery = apply.subquery
     query = replace(subquery.query, root=_push(subquery.query.root, []))
     return replace(apply, subquery=replace(subquery, query=query))
 
 
-def _cte(cte: tree.Cte) -> tree.Cte:
-    if isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
-        return cte
-    if cte.recursive is not None:
-        base, step, union_all = cte.recursive
-        return replace(cte, recursive=(_push(base, []), _push(step, []), union_all))
-    return replace(cte, query=_push(cte.query, []))
-
-
-def _split(conditions: Conditions, goes_down) -> tuple[Conditions, Conditions]:  # type: ignore[no-untyped-def]
+def _split(conditions: Conditions, goes_down: Callable[[set[ColumnId]], bool]) -> tuple[Conditions, Conditions]:
     down: Conditions = []
     up: Conditions = []
     for condition in conditions:
@@ -131,14 +136,14 @@ def _join(join: tree.Join, conditions: Conditions) -> Relation:
             kind = "left"
         elif keeps_right and not join.lateral:
             return _join(replace(join, kind="right"), conditions)
-    own = walk.conjuncts(join.condition)
+    own = _parts(join.condition)
     if kind in ("inner", "cross"):
         # What no row decides stays above: it is asked once, before either side is read.
         fixed: Conditions = []
         varying: Conditions = []
         for part in own + conditions:
             (varying if walk.references(part) or walk.is_volatile(part) else fixed).append(part)
-        return _filtered(_inner(join, varying, left_columns, right_columns), fixed)
+        return with_conditions(_inner(join, varying, left_columns, right_columns), fixed)
     to_left, staying = _split(conditions, lambda used: not used & right_columns and bool(used))
     if kind == "full":
         to_left, staying = [], conditions
@@ -156,7 +161,7 @@ def _join(join: tree.Join, conditions: Conditions) -> Relation:
         right=_push(join.right, to_right),
         condition=walk.conjunction(at_join),
     )
-    return _filtered(joined, staying)
+    return with_conditions(joined, staying)
 
 
 def _inner(join: tree.Join, conditions: Conditions, left: set[ColumnId], right: set[ColumnId]) -> Relation:
@@ -180,38 +185,6 @@ def _inner(join: tree.Join, conditions: Conditions, left: set[ColumnId], right: 
         right=_push(join.right, to_right),
         condition=walk.conjunction(here),
     )
-
-
-def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
-    """Whether the condition cannot be true when all of `columns` are NULL."""
-    match condition:
-        case tree.BoolOp(op="and", args=args):
-            return any(rejects_null(arg, columns) for arg in args)
-        case tree.BoolOp(op="or", args=args):
-            return all(rejects_null(arg, columns) for arg in args)
-        case tree.BoolOp(op="not", args=(arg,)):
-            return _null_with(arg, columns)
-        case tree.NullTest(arg=arg, negated=True, row=False):
-            return _null_with(arg, columns)
-        case tree.BooleanTest(arg=arg, test="true" | "false", negated=False):
-            return _null_with(arg, columns)
-    return _null_with(condition, columns)
-
-
-def _null_with(expression: Expression, columns: set[ColumnId]) -> bool:
-    """Whether the expression is NULL when all of `columns` are."""
-    match expression:
-        case tree.ColumnRef(column=column):
-            return column in columns
-        case tree.Call(strict=True, args=args, retset=False):
-            return any(_null_with(arg, columns) for arg in args)
-        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg):
-            return _null_with(arg, columns)
-        case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
-            return _null_with(left, columns)
-        case tree.BoolOp(op="not", args=(arg,)):
-            return _null_with(arg, columns)
-    return False
 
 
 # ---------------------------------------------------------------- set operations

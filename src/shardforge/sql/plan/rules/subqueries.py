@@ -19,29 +19,30 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, ColumnIds, Relation, columns_of, free_columns
-from shardforge.sql.plan.rules.unused_subqueries import without_unused_subqueries
+from shardforge.sql.plan.logical import Apply, ColumnIds, Relation, columns_of, free_columns, with_inputs
 
 _LAZY = (tree.Case, tree.Coalesce, tree.BoolOp)
 
 
-def extract_subqueries(relation: Relation, ids: ColumnIds) -> Relation:
-    """`relation` without subqueries in expressions."""
-    extraction = _Extraction(ids)
-    extracted = extraction.relation(relation)
-    return without_unused_subqueries(extracted) if extraction.applied else extracted
+def subqueries_as_joins(relation: Relation, ids: ColumnIds) -> Relation:
+    """`relation` without subqueries in expressions: joins where that is exact."""
+    return _Extraction(ids, joins=True).relation(relation) if walk.has(relation, tree.Subquery) else relation
+
+
+def subqueries_as_columns(relation: Relation, ids: ColumnIds) -> Relation:
+    """`relation` with an `Apply` for each subquery that is still in an expression."""
+    return _Extraction(ids, joins=False).relation(relation) if walk.has(relation, tree.Subquery) else relation
 
 
 def extract_from(values: Any, relation: Relation, ids: ColumnIds) -> tuple[Any, Relation]:
     """Expressions over `relation`, and it, with what their subqueries need."""
-    return _Extraction(ids).over(values, relation)
+    return _Extraction(ids, joins=True).over(values, relation)
 
 
 class _Extraction:
-    def __init__(self, ids: ColumnIds) -> None:
+    def __init__(self, ids: ColumnIds, *, joins: bool) -> None:
         self._ids = ids
-        self.applied = False
-        """Whether there is an `Apply`."""
+        self._joins = joins
         self._roots: dict[int, tuple[Relation, Relation]] = {}
         """By identity, queries of subqueries before and after: what is tried as a join may end as an `Apply`."""
 
@@ -57,10 +58,8 @@ class _Extraction:
                 return self._values(relation)
             case tree.FunctionScan():
                 return self._function_scan(relation)
-            case tree.SetOperation(left=left, right=right):
-                return replace(relation, left=self.relation(left), right=self.relation(right))
-            case tree.With(ctes=ctes, body=body):
-                return replace(relation, ctes=tuple(map(self._cte, ctes)), body=self.relation(body))
+            case tree.SetOperation() | tree.With():
+                return with_inputs(relation, self.relation)
             case tree.Limit():
                 return self._limit(relation)
             case Apply(input=inner) | tree.LockRows(input=inner) | tree.AllowedRows(input=inner):
@@ -76,16 +75,6 @@ class _Extraction:
             case tree.Distinct():
                 return self._keeping_columns(relation, "on")
         return relation
-
-    def _cte(self, cte: tree.Cte) -> tree.Cte:
-        if isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
-            return cte
-        recursive = cte.recursive
-        if recursive is not None:
-            base, step, union_all = recursive
-            recursive = (self.relation(base), self.relation(step), union_all)
-            return replace(cte, recursive=recursive)
-        return replace(cte, query=self.relation(cte.query))
 
     def _over_fields(self, relation: Relation, *names: str) -> Relation:
         """A node that computes: its subqueries go below it."""
@@ -190,7 +179,7 @@ class _Extraction:
         if rest:
             result = tree.Filter(result, _all(rest))
         for condition in later:
-            joined = self._semi_join(result, condition)
+            joined = self._semi_join(result, condition) if self._joins else None
             if joined is not None:
                 result = joined
                 continue
@@ -240,7 +229,7 @@ class _Extraction:
                     if subquery.test is not None:
                         subquery = replace(subquery, test=walk.rewrite(subquery.test, change))
                     column = self._ids.take()
-                    relation, self.applied = Apply(relation, column, subquery, lazy), True
+                    relation = Apply(relation, column, subquery, lazy)
                     ref = tree.ColumnRef(column, node.type, node.typmod)
                     return LazyColumn(ref, node.type, node.typmod) if lazy else ref
                 if not lazy and isinstance(node, _LAZY):

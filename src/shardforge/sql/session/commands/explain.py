@@ -9,7 +9,7 @@ from typing import Any
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.typenames import visible_types
-from shardforge.sql.session.commands.explain_formats import FORMATS
+from shardforge.sql.session.commands.explain_formats import FORMATS, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -82,6 +82,8 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     form = options.get("format", "text")
     if form != "text":
         return Outcome("EXPLAIN", columns, rows=[(FORMATS[form][1](lines),)])
+    if options.get("costs") in ("false", "off", "0"):
+        lines = [without_costs(line) for line in lines]
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
 
 

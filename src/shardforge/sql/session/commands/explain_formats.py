@@ -19,7 +19,7 @@ Properties = dict[str, Any]
 
 _NODE: Final = re.compile(
     r"(?P<indent> *)(?:->  )?(?P<title>.*?)"
-    r"(?:  \(rows=(?P<rows>\d+)\))?"
+    r"(?:  \(cost=(?P<startup>[\d.]+)\.\.(?P<cost>[\d.]+) rows=(?P<rows>\d+) width=(?P<width>\d+)\))?"
     r"(?: +\(actual (?:time=(?P<time>[\d.]+) )?rows=(?P<actual>\d+)(?: loops=(?P<loops>\d+))?\))?"
 )
 _TITLE: Final = re.compile(
@@ -27,7 +27,7 @@ _TITLE: Final = re.compile(
 )
 _JOIN: Final = re.compile(r"(Hash|Nested Loop|Index)( Left| Full| Semi| Anti)?( Join)?")
 _CHANGES: Final = frozenset({"Insert", "Update", "Delete"})
-_LISTS: Final = frozenset({"Sort Key", "Group Key"})
+_LISTS: Final = frozenset({"Sort Key", "Presorted Key", "Group Key"})
 
 
 def _titled(title: str) -> Properties:
@@ -53,6 +53,8 @@ def _titled(title: str) -> Properties:
 def _value(name: str, text: str) -> Any:
     if name in _LISTS:
         return text.split(", ")
+    if name == "Rows Read":
+        return int(text)
     milliseconds = re.fullmatch(r"([\d.]+) ms", text)
     return text if milliseconds is None else float(milliseconds[1])
 
@@ -93,7 +95,10 @@ def tree_of(lines: Sequence[str]) -> Properties:
 
 
 _MEASURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
+    ("Startup Cost", "startup", float),
+    ("Total Cost", "cost", float),
     ("Plan Rows", "rows", int),
+    ("Plan Width", "width", int),
     ("Actual Total Time", "time", float),
     ("Actual Rows", "actual", int),
     ("Actual Loops", "loops", int),
@@ -150,6 +155,11 @@ def _xml(name: str, value: Any, indent: str) -> Iterator[str]:
     for inner_name, inner in inside:
         yield from _xml(inner_name, inner, indent + "  ")
     yield f"{indent}</{tag}>"
+
+
+def without_costs(line: str) -> str:
+    """A line of the text format under COSTS OFF."""
+    return re.sub(r"  \(cost=[\d.]+ rows=\d+ width=\d+\)", "", line, count=1)
 
 
 def as_json(lines: Sequence[str]) -> str:

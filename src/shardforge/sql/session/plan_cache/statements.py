@@ -146,7 +146,7 @@ def planned(
 ) -> Prepared:
     """A bound statement, ready to run."""
     catalog = environment.catalog
-    plan_ = plan(bound, catalog, replica=environment.settings.replica)
+    plan_ = plan(bound, catalog, replica=environment.settings.replica, off=environment.settings.planner_off)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
     executable, later_free = compile_plan(plan_, packed=environment.variables is None), None
     if len(statement.text) > LONG_TEXT:

@@ -17,6 +17,7 @@ from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
+from shardforge.sql.plan import SWITCHES
 from shardforge.sql.routines.extra_checks import checks_in
 from shardforge.sql.session.settings import ignored_parameters
 from shardforge.sql.session.settings.parameter_types import NoSwitchError, switch, typed_value
@@ -197,6 +198,13 @@ def _commit_key(value: str) -> str:
     return value
 
 
+def _planner_off(value: str) -> str:
+    names = sorted({name.strip().lower() for name in value.split(",")} - {""})
+    if names != ["all"] and not SWITCHES.issuperset(names):
+        raise ValueError
+    return ",".join(names)
+
+
 _ISOLATION = _one_of("read committed", "repeatable read", "serializable", "read uncommitted")
 
 _TABLE = [
@@ -268,6 +276,7 @@ _TABLE = [
     Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
     Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
+    Parameter("shardforge.planner_off", "", _planner_off),
     Parameter("shardforge.skip_damaged", "off", switch),
     Parameter("shardforge.consistency_level", "strong", _one_of("strong", "bounded", "eventual")),
     Parameter("shared_buffers", "128MB", _any, read_only=True),

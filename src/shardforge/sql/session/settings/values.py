@@ -89,6 +89,7 @@ class Settings:
         self.extra_float_digits = int(current["extra_float_digits"])
         self.statement_timeout_ms = milliseconds(current["statement_timeout"])
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
+        self.planner_off = current["shardforge.planner_off"]
         self.columnar = current["shardforge.columnar"] == "on"
         self.skip_damaged = current["shardforge.skip_damaged"] == "on"
         self.lock_timeout_ms = milliseconds(current["lock_timeout"])
@@ -111,6 +112,7 @@ class Settings:
             self.replica,
             current["row_security"],
             current["xmloption"],
+            current["shardforge.planner_off"],
         )
         """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
 

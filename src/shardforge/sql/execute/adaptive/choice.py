@@ -1,0 +1,77 @@
+"""The first rows of an order, by whichever of two plans gets there within a growing budget of rows to read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.sql.execute.context import Account, OverBudgetError, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
+from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.sorting import Top, first_rows
+
+GROWTH: Final = 4
+REMEMBERED_MAX: Final = 256
+
+
+class Choice(Operator):
+    """See `nodes.Choice`. Neither plan has side effects."""
+
+    def __init__(self, plans: list[Operator], sorting: int, top: Top, budget: int) -> None:
+        super().__init__(plans[0].columns)
+        self._plans = plans
+        self._sorting = sorting
+        self._top = top
+        self._budget = budget
+        self._turns: dict[int, int] = {}
+        """The turn that won, by a hash of the parameters, where it was not the first. It is only a hint."""
+
+    def open(self, run: Run) -> Cursor:
+        if first_rows(self._top, run) is None:
+            return self._plans[self._sorting].open(run)
+        return _Chosen(self, run)
+
+    async def rows(self, run: Run, account: Account) -> list[Row]:
+        """The rows of one execution."""
+        wanted, outer = first_rows(self._top, run) or 0, run.budget
+        values = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
+        turn = self._turns.get(values, 0)
+        while True:
+            run.budget = min(outer, run.seen + (self._budget + wanted) * GROWTH ** (turn // 2))
+            try:
+                rows = await self._first(self._plans[turn % 2], wanted, run, account)
+            except OverBudgetError:
+                if run.seen > outer:
+                    raise
+                account.release()
+                turn += 1
+                continue
+            finally:
+                run.budget = outer
+            if turn:
+                if len(self._turns) >= REMEMBERED_MAX:
+                    self._turns.clear()
+                self._turns[values] = turn
+            return rows
+
+    async def _first(self, plan: Operator, wanted: int, run: Run, account: Account) -> list[Row]:
+        rows: list[Row] = []
+        source = plan.open(run)
+        try:
+            while len(rows) < wanted and (batch := await source.next(wanted - len(rows))) is not None:
+                account.keep(batch)
+                rows += batch
+        finally:
+            source.close()
+        return rows
+
+
+class _Chosen(Staged):
+    def __init__(self, choice: Choice, run: Run) -> None:
+        super().__init__()
+        self._choice = choice
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return chunks(await self._choice.rows(self._run, self.hold(Account(self._run))))

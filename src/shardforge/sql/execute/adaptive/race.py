@@ -1,0 +1,116 @@
+"""A scan that changes to another index when that one turns out to have few entries."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor
+from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.pairs import entries_up_to
+from shardforge.sql.execute.scans import TableScanOperator
+
+FIRST_ROWS: Final = 32
+"""The scan reads at least so many rows, and as many as are wanted, before the first count."""
+FIRST_ENTRIES: Final = 400
+"""So many entries are counted where the count comes first."""
+GROWTH: Final = 4
+ROWS_MAX: Final = 100_000
+"""A scan that has given so many rows goes on alone, so that their keys need not be kept."""
+
+
+class Rival:
+    """Another access, and the plan that gives the rows by it. See `nodes.Rival`."""
+
+    def __init__(self, access: AccessReader, plan: Operator, pace: float) -> None:
+        self.access = access
+        self.plan = plan
+        self.pace = pace
+
+
+class Race(Operator):
+    """See `nodes.Race`."""
+
+    def __init__(self, scan: TableScanOperator, rivals: list[Rival], key: ColumnId, counts_first: bool) -> None:
+        super().__init__(scan.columns)
+        self.scan = scan
+        self.rivals = rivals
+        self.key = self.layout[key]
+        self.counts_first = counts_first
+        self.has_effects = scan.has_effects
+
+    def open(self, run: Run) -> Cursor:
+        return _Racing(self, run)
+
+
+class _Racing(Cursor):
+    def __init__(self, race: Race, run: Run) -> None:
+        self._race = race
+        self._run = run
+        self._pairs: Cursor | None = None
+        self._winner: Cursor | None = None
+        self._read = 0
+        self._due = 0
+        """The rivals are counted again when the scan has read so many rows; -1: never."""
+        self._counted = 0
+        """No rival has so few entries."""
+        self._given: set[bytes] = set()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        race, run = self._race, self._run
+        if self._pairs is None and self._winner is None:
+            if race.counts_first:
+                await self._count(FIRST_ENTRIES)
+            if self._winner is None:
+                source = race.scan.open_pairs(run, goal)
+                if source is None:
+                    return None
+                self._pairs = race.scan.as_needed(source, run)
+                self._due = max(FIRST_ROWS, min(goal + 1, FIRST_ENTRIES))
+        while self._winner is None:
+            if 0 <= self._due <= self._read:
+                self._due = GROWTH * self._read
+                await self._count(0)
+                continue
+            assert self._pairs is not None, "the scan has begun"
+            found = await self._pairs.next(goal if self._due < 0 else min(goal, self._due))
+            if found is None:
+                return None
+            self._read += len(found)
+            if rows := race.scan.rows(found, run):
+                self._note(rows)
+                return rows
+            yield_point()
+        return await self._rest(self._winner, goal)
+
+    def _note(self, rows: list[Row]) -> None:
+        if self._due >= 0:
+            key = self._race.key
+            self._given.update([row[key] for row in rows])
+            if len(self._given) > ROWS_MAX:
+                self._due, self._given = -1, set()
+
+    async def _count(self, least: int) -> None:
+        """Begin the first rival that has few entries beside the rows that the scan has read, or `least` at most."""
+        for rival in self._race.rivals:
+            most = max(int(self._read * rival.pace), least)
+            if most > self._counted and await entries_up_to(rival.access, self._run, most) <= most:
+                self._winner = rival.plan.open(self._run)
+                return
+        self._counted = max(self._counted, least)
+
+    async def _rest(self, winner: Cursor, goal: int) -> list[Row] | None:
+        given, key = self._given, self._race.key
+        while (rows := await winner.next(goal)) is not None:
+            if fresh := [row for row in rows if row[key] not in given] if given else rows:
+                return fresh
+        return None
+
+    def close(self) -> None:
+        if self._pairs is not None:
+            self._pairs.close()
+        if self._winner is not None:
+            self._winner.close()

@@ -1,0 +1,43 @@
+"""The rows of an index-only scan: columns from an entry's key, and from the row's key, which is the entry's value."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.execute.context import Row
+from shardforge.storage.rows.key_columns import read_key
+
+
+class EntryReader:
+    """(entry's key, row's key) -> a row of the wanted columns. The index `tells` them."""
+
+    def __init__(self, table: Table, index: Index, attnums: Sequence[int]) -> None:
+        entry, row = IndexSpace(table, index), IndexSpace(table, table.indexes[0])
+        of_entry = _needed(entry.told(), attnums)
+        known = [attnum for attnum, _ in of_entry]
+        of_row = _needed(row.told(), [attnum for attnum in attnums if attnum not in known])
+        self._entry_at, self._entry_forms = entry.columns_at(), [form for _, form in of_entry]
+        self._row_at, self._row_forms = row.columns_at(), [form for _, form in of_row]
+        read = [0, *known, *(attnum for attnum, _ in of_row)]
+        self._places = [read.index(attnum) for attnum in attnums]
+
+    def rows(self, entries: list[tuple[bytes, bytes]]) -> list[Row]:
+        """The rows of some entries."""
+        places = self._places
+        if not places:
+            return [()] * len(entries)
+        rows: list[Row] = []
+        for key, row_key in entries:
+            values: list[Any] = [row_key]
+            read_key(key, self._entry_at, self._entry_forms, values)
+            read_key(row_key, self._row_at, self._row_forms, values)
+            rows.append(tuple([values[place] for place in places]))
+        return rows
+
+
+def _needed(told: list[tuple[int, int]], attnums: Sequence[int]) -> list[tuple[int, int]]:
+    """The first columns of a key, up to the last one that is wanted."""
+    return told[: max([place + 1 for place, (attnum, _) in enumerate(told) if attnum in attnums], default=0)]

@@ -1,0 +1,19 @@
+"""The value of a `PrefixBound`: one end of the range of texts that a pattern can match."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
+from shardforge.sql.plan.paths.prefixes import PrefixBound
+
+
+@compiles(PrefixBound)
+def _prefix_bound(expression: PrefixBound, layout: Layout) -> Function:
+    arg = compile_expression(expression.arg, layout)
+
+    def bound(row: Any, ctx: Any) -> str | None:
+        pattern = arg(row, ctx)
+        return None if pattern is None else expression.of(pattern)
+
+    return bound

@@ -1,0 +1,78 @@
+"""An access: the part of an index that a scan reads."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Index
+
+
+class Match(NamedTuple):
+    """A key column equals a value, or (`many`) one of the elements of an array."""
+
+    expression: Expression
+    many: bool = False
+    null: bool = False
+    """Whether it is NULL instead. A value that turns out to be NULL finds nothing."""
+
+
+class Bound(NamedTuple):
+    """One end of a range."""
+
+    expression: Expression
+    inclusive: bool
+    of_right: bool = False
+    """See `Limit`."""
+    more: tuple[Expression, ...] = ()
+    """The values of the following columns, for a row comparison."""
+
+
+class Search(NamedTuple):
+    """A question to a column of an inverted index: `function` of an operator, whose other operand is `value`."""
+
+    column: int
+    term_class: str
+    type_oid: int
+    function: str
+    place: int
+    value: Expression
+    condition: Expression
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """Which part of which index is read: its first columns equal `equal`, the next one lies between the bounds.
+
+    `point`: each combination of values is one key. `shard`: the shard key's values, where known. `merged`: the spans of
+    a hash index are merged, so that rows come in index order. `conditions` are what the access takes care of.
+    """
+
+    index: Index
+    equal: tuple[Match, ...] = ()
+    low: Bound | None = None
+    high: Bound | None = None
+    shard: tuple[Expression, ...] | None = None
+    point: bool = False
+    merged: bool = False
+    reverse: bool = False
+    conditions: tuple[Expression, ...] = ()
+    asked: tuple[Expression, ...] = ()
+    """The conditions that narrow it, also those that are checked again."""
+    spans: int = 1
+    """Seeks that it takes."""
+    searches: tuple[Search, ...] = ()
+    """The questions to an inverted index, instead of values and bounds."""
+    arms: tuple[Access, ...] = ()
+    """A union: the rows that any of these finds, each once. `index` is then the primary one."""
+
+    @property
+    def whole(self) -> bool:
+        """Whether everything is read."""
+        return not self.equal and self.low is None and self.high is None and not self.searches and not self.arms
+
+    @property
+    def single(self) -> bool:
+        """Whether one key is read."""
+        return self.point and not any(match.many for match in self.equal)

@@ -1,0 +1,38 @@
+"""What all parts of the planner share while they plan one statement."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.plan.costs import Want
+from shardforge.sql.plan.estimate import Estimates
+from shardforge.sql.plan.logical import ColumnIds, Relation
+from shardforge.sql.plan.nodes import Node
+
+PATHS: Final = {
+    "index_scans": "conditions become spans of indexes",
+    "index_unions": "the arms of an OR are read from an index each",
+    "index_only_scans": "columns are read from an index's entries, without the rows",
+    "index_order": "an index gives the order, in place of a sort",
+    "rival_indexes": "a scan changes to another index that turns out to have few entries",
+    "rival_plans": "a join under LIMIT changes between reading in order and sorting",
+    "join_order": "joins are ordered by their costs, and not as they are written",
+    "join_lookups": "a join looks its outer rows up",
+}
+"""The ways to run a statement that can be switched off, beside the rules."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanContext:
+    """The planning of one statement."""
+
+    catalog: CatalogSnapshot
+    ids: ColumnIds
+    estimates: Estimates
+    off: frozenset[str]
+    """The names of the rules and paths that the session has switched off."""
+    build: Callable[[Relation, Want], Node]
+    """Plans a part of the statement."""

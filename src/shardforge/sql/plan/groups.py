@@ -1,0 +1,119 @@
+"""GROUP BY, aggregates and DISTINCT: by hashing, or from rows that come in order.
+
+`min` and `max` alone read the first row of an index that gives their order, in place of all rows.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import reduce
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_repeatable, substitute, with_conditions
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.rules.pushdown import push_down_conditions
+from shardforge.sql.types import oids
+
+
+def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
+    """An aggregation."""
+    below = context.build(aggregate.input, ALL)
+    keys = tuple(value for _, value in aggregate.keys)
+    rows = context.estimates.groups(keys, below.rows)
+    hashing = _node(aggregate, below, rows)
+    if "index_order" in context.off or aggregate.sets is not None or aggregate.grouping:
+        return hashing
+    if not keys:
+        ends = _ends(context, aggregate)
+        return hashing if ends is None or ends.cost >= hashing.cost else ends
+    values = dict(aggregate.keys)
+    order = through(want, {column: value for column, value in values.items() if not walk.is_volatile(value)})
+    if not want.few or not order:
+        return hashing
+    ordered = context.build(aggregate.input, Want(order, want.rows * below.rows / rows))
+    if not ordered.order:
+        return hashing
+    node = _node(aggregate, ordered, rows)
+    presorted = tuple(key.expression for key in order[: ordered.order])
+    return replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
+
+
+def through(want: Want, values: dict[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
+    """The first keys of an order as expressions over a node's input, as far as `values` tell their columns."""
+    keys: list[tree.SortKey] = []
+    for key in want.order:
+        if not walk.references(key) <= values.keys():
+            break
+        keys.append(substitute(key, values))
+    return tuple(keys)
+
+
+def _node(aggregate: tree.Aggregate, below: Node, rows: float) -> nodes.Aggregate:
+    keys, calls = tuple(value for _, value in aggregate.keys), tuple(call for _, call in aggregate.calls)
+    each = costs.KEEP * bool(keys) + costs.PASS * len(calls) + costs.evaluation((*keys, *calls))  # type: ignore[arg-type]
+    return nodes.Aggregate(
+        columns=columns_of(aggregate),
+        input=below,
+        keys=keys,
+        calls=calls,
+        sets=aggregate.sets,
+        grouping=tuple(offsets for _, offsets in aggregate.grouping),
+        **steps.blocking(below, below.rows * each, rows),
+    )
+
+
+def _ends(context: PlanContext, aggregate: tree.Aggregate) -> Node | None:
+    """Each min and max over the first row of its order; None unless that is all, and indexes give the orders."""
+    if not aggregate.calls or not all(_is_extreme(call) for _, call in aggregate.calls):
+        return None
+    if not is_repeatable(aggregate):
+        return None
+    found: list[Node] = []
+    for column, call in aggregate.calls:
+        first = _first_row(context, aggregate.input, call.args[0], last=call.name == "max")
+        if first is None:
+            return None
+        found.append(_node(replace(aggregate, calls=((column, call),)), first, 1.0))
+    return reduce(_beside, found)
+
+
+def _is_extreme(call: tree.AggregateCall) -> bool:
+    return call.name in ("min", "max") and call.proc < FIRST_USER_OID and len(call.args) == 1 and call.filter is None
+
+
+def _first_row(context: PlanContext, relation: Relation, value: tree.Expression, *, last: bool) -> Node | None:
+    present = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
+    below = context.build(present, Want((tree.SortKey(value, descending=last, nulls_first=last),), 1.0))
+    if not below.order:
+        return None
+    cost = costs.cost_of_first(below, 1.0)
+    one = tree.Const(1, oids.INT8)
+    return nodes.Limit(columns=below.columns, rows=1.0, startup=cost, cost=cost, input=below, limit=one, offset=None)
+
+
+def _beside(left: Node, right: Node) -> Node:
+    figures = steps.blocking(left, right.cost)
+    columns = left.columns + right.columns
+    return nodes.NestedLoop(columns=columns, kind="inner", left=left, right=right, condition=None, **figures)
+
+
+def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> Node:
+    """DISTINCT and DISTINCT ON. The second keeps the order of its input, so the first becomes that to give one."""
+    whole = context.build(distinct.input, ALL)
+    types = () if distinct.on else column_types(distinct.input, whole.columns)
+    on = distinct.on or tuple(tree.ColumnRef(c, oid) for c, oid in zip(whole.columns, types, strict=True))
+    rows = context.estimates.groups(on, whole.rows)
+    below = whole
+    if want.few and not distinct.on:
+        below = context.build(distinct.input, Want(want.order, want.rows * whole.rows / rows))
+    elif want.few and not want.order:
+        below = context.build(distinct.input, Want(rows=want.rows * whole.rows / rows))
+    figures = steps.streaming(below, costs.KEEP, rows)
+    return nodes.Distinct(
+        columns=below.columns, input=below, on=on if below.order else distinct.on, types=types, **figures
+    )

@@ -1,0 +1,138 @@
+"""A tree of joins as inputs, which may be joined in any order that gives each input what it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.logical import Relation, columns_of, free_columns, is_repeatable, passing_on
+
+
+@dataclass(frozen=True, slots=True)
+class Input:
+    """One input. Unless its `kind` is "inner", it is the right side of such a join with conditions of its `own`."""
+
+    relation: Relation
+    columns: frozenset[ColumnId]
+    kind: str = "inner"
+    own: tuple[Expression, ...] = ()
+    lateral: bool = False
+    needs: frozenset[int] = frozenset()
+    """The inputs that must come before it."""
+
+    @property
+    def may_lead(self) -> bool:
+        """Whether a plan can begin with it."""
+        return self.kind == "inner" and not self.needs
+
+
+class Condition(NamedTuple):
+    """A condition of an inner join, or one above the joins. It is checked once the inputs that it `needs` are there."""
+
+    expression: Expression
+    needs: frozenset[int]
+
+
+@dataclass(slots=True)
+class Graph:
+    """The inputs of some joins, and their conditions."""
+
+    inputs: list[Input] = field(default_factory=list)
+    conditions: list[Condition] = field(default_factory=list)
+    first: int | None = None
+    """The input with which every plan begins, if there is one."""
+
+    def needed_by(self, columns: set[ColumnId] | frozenset[ColumnId]) -> frozenset[int]:
+        """The inputs that make these columns."""
+        makers = (n for n, item in enumerate(self.inputs) if item.kind not in ("semi", "anti"))
+        return frozenset(n for n in makers if not self.inputs[n].columns.isdisjoint(columns))
+
+
+def graph_of(join: tree.Join, *, reorders: bool) -> Graph:
+    """The graph of a join, with the joins below it if it `reorders`."""
+    graph = Graph()
+    _add_join(graph, join, reorders=reorders)
+    if not reorders or not _is_free(join):
+        graph.first = 0
+    return graph
+
+
+def _is_free(join: tree.Join) -> bool:
+    """Whether nobody can tell for how many rows its condition, or its lateral side, is computed."""
+    return not walk.is_volatile(join.condition) and (not join.lateral or is_repeatable(join.right))
+
+
+def _add(graph: Graph, relation: Relation, *, reorders: bool) -> None:
+    yield_point()
+    conditions: list[Expression] = []
+    join = relation
+    if isinstance(relation, tree.Filter) and not walk.is_volatile(relation.condition):
+        join, conditions = relation.input, walk.conjuncts(relation.condition)
+    is_open = reorders and isinstance(join, tree.Join) and join.kind not in ("full", "right") and _is_free(join)
+    if is_open and all(map(walk.references, conditions)):  # a condition without a column is asked once, above
+        _add_join(graph, join, reorders=True)
+        graph.conditions += [Condition(part, graph.needed_by(walk.references(part))) for part in conditions]
+    else:
+        graph.inputs.append(Input(relation, frozenset(columns_of(relation))))
+
+
+def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
+    reorders = reorders and _is_free(join)
+    _add(graph, join.left, reorders=reorders)
+    conditions = walk.conjuncts(join.condition)
+    taken = graph.needed_by(free_columns(join.right)) if join.lateral else frozenset()
+    columns = frozenset(columns_of(join.right))
+    if join.kind not in ("inner", "cross"):
+        needs = taken | graph.needed_by(walk.references(tuple(conditions)) - columns)
+        graph.inputs.append(Input(join.right, columns, join.kind, tuple(conditions), bool(taken), needs))
+        return
+    if taken:
+        graph.inputs.append(Input(join.right, columns, lateral=True, needs=taken))
+    else:
+        _add(graph, join.right, reorders=reorders)
+    everything = frozenset(range(len(graph.inputs)))
+    for part in conditions:
+        needs = everything if walk.is_volatile(part) else graph.needed_by(walk.references(part))
+        graph.conditions.append(Condition(part, needs))
+
+
+def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
+    """For each semi join by equalities, the graph that begins with the distinct values of its right side."""
+    for number, item in enumerate(graph.inputs if graph.first is None else ()):
+        sides = [_sides(condition, item.columns) for condition in item.own]
+        if item.kind != "semi" or item.lateral or not sides or None in sides:
+            continue
+        outputs = tuple((context.ids.take(), side[1]) for side in sides if side is not None)
+        conditions = list(graph.conditions)
+        for (column, value), side in zip(outputs, filter(None, sides), strict=True):
+            context.estimates.alias(column, value)
+            call = side[0]
+            args = tuple(tree.ColumnRef(column, arg.type, arg.typmod) if arg is value else arg for arg in call.args)
+            conditions.append(Condition(replace(call, args=args), graph.needed_by(walk.references(args)) | {number}))
+        columns = tuple(column for column, _ in outputs)
+        values = tree.Project(tree.Distinct(tree.Project(item.relation, outputs)), passing_on(columns))
+        inputs = [Input(values, frozenset(columns)) if other is item else other for other in graph.inputs]
+        yield Graph(inputs, conditions, first=number)
+
+
+def _sides(condition: Expression, columns: frozenset[ColumnId]) -> tuple[tree.Call, Expression] | None:
+    """An equality between a value of the input with these columns and one of others, and the first of the two."""
+    comparison = as_comparison(condition)
+    if comparison is None or comparison.strategy != EQUAL or not isinstance(condition, tree.Call):
+        return None
+    for _, ours, theirs in (comparison, comparison.flipped()):
+        used = walk.references(ours)
+        if (
+            used
+            and used <= columns
+            and columns.isdisjoint(walk.references(theirs))
+            and same_key(ours.type, theirs.type)
+        ):
+            return condition, ours
+    return None

@@ -1,0 +1,248 @@
+"""The ways to join one more input to a plan, with their rows and costs.
+
+    look-ups      an index of the input for each row; a hash join takes over if the rows turn out to be many
+    hash join     by equalities; either side may be kept
+    lateral       the input's own plan for each row, with the conditions inside it
+    nested loop   any condition
+
+Only look-ups without that hash join, and lateral plans, keep the order of the rows: the others may go through files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discreet
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.joins.graph import Input
+from shardforge.sql.plan.logical import Relation, free_columns, is_repeatable, with_conditions
+from shardforge.sql.plan.materialize import keep_independent_parts
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.advice import advice_for
+from shardforge.sql.plan.paths.scans import LookUp, look_up
+from shardforge.sql.plan.paths.terms import Places
+from shardforge.sql.plan.rules.equalities import equalities
+from shardforge.sql.plan.rules.pushdown import push_down_conditions
+
+_ONE: Final = Want(rows=1.0)
+_LOOKUPS_MIN: Final = 50
+"""So many rows are looked up in any case: the statistics of a small table may be old."""
+
+
+class Step:
+    """One input with the conditions by which it is joined. It plans each way once, for any left side."""
+
+    def __init__(
+        self, context: PlanContext, item: Input, conditions: list[Expression], fixed: list[Expression]
+    ) -> None:
+        """`fixed`: the columns of all inputs that their own conditions leave one value."""
+        self._context, self._item, self._conditions = context, item, conditions
+        self._kind, self._first_only = item.kind, item.kind in ("semi", "anti")
+        self._whole = context.build(item.relation, _ONE if item.lateral and self._first_only else ALL)
+        self._table = None if item.lateral else _as_table(item.relation)
+        self._look_up = self._looked_up()
+        open_ones = [c for c in conditions if not _is_settled(c, fixed)]
+        self._partners = self._whole.rows * context.estimates.share(open_ones)
+        """The rows of the input for each left row."""
+        if self._look_up is not None:
+            self._partners = min(self._partners, self._look_up.scan.rows)
+        self._tests = costs.evaluation(conditions)
+        self._laterals: dict[float, Node | None] = {}
+
+    def _looked_up(self) -> LookUp | None:
+        if self._table is None or self._kind == "full" or "join_lookups" in self._context.off:
+            return None
+        scan, own, late = self._table
+        # Under row security, only comparisons may see the rows that the policy has not yet passed.
+        early = [c for c in self._conditions if late is None or is_discreet(c)]
+        found = look_up(self._context, scan, own, early)
+        if found is None:
+            return None
+        return LookUp(found.scan, [*found.rest, *(late or ()), *(c for c in self._conditions if c not in early)])
+
+    def ways(self, left: Node, *, in_order: bool) -> Iterator[Node]:
+        """The joins of a plan with the input. `in_order`: they must keep the plan's order."""
+        if self._item.lateral:
+            yield self._lateral(left, self._whole, self._item.relation, self._conditions)
+            return
+        pairs, rest = equal_pairs(self._conditions, set(left.columns), set(self._whole.columns))
+        if self._look_up is not None:
+            yield self._index_join(left, self._look_up, [] if in_order else pairs, rest)
+        elif in_order or left.rows * costs.RERUN < self._whole.cost:
+            yield from self.again(left, _ONE if self._first_only else ALL)
+        if in_order:
+            return
+        if not pairs:
+            yield self._nested_loop(left)
+        elif self._look_up is None or _is_certain(left):  # else the look-ups turn into this join when it pays
+            yield self._hash_join(left, self._advised(left), pairs, rest)
+            if self._kind == "inner" and left.rows < self._whole.rows:
+                yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, self._rows(left))
+
+    def again(self, left: Node, want: Want) -> Iterator[Node]:
+        """The join that runs the input's plan for each left row, with the conditions as its own."""
+        relation = self._item.relation
+        if (
+            self._kind == "full"
+            or "join_lookups" in self._context.off
+            or not is_repeatable((relation, self._conditions))
+        ):
+            return
+        if not walk.has(relation, tree.Scan):
+            return
+        sought = push_down_conditions(with_conditions(relation, self._conditions))
+        right = None if want.order else self._laterals.get(want.rows)
+        if right is None:
+            right = self._context.build(sought, want)
+            if not want.order:
+                self._laterals[want.rows] = right
+        joined = self._lateral(left, right, sought, [])
+        yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
+
+    def _rows(self, left: Node) -> float:
+        partners = self._partners
+        match self._kind:
+            case "semi":
+                partners = min(partners, 0.9)
+            case "anti":
+                partners = 1.0 - min(partners, 0.9)
+            case "left" | "full":
+                partners = max(partners, 1.0)
+        return max(left.rows * partners, 1.0)
+
+    def _common(self, left: Node, right: Node) -> dict[str, Any]:
+        columns = left.columns if self._first_only else left.columns + right.columns
+        return {"columns": columns, "rows": self._rows(left), "kind": self._kind, "left": left}
+
+    def _index_join(
+        self, left: Node, found: LookUp, pairs: list[tuple[Expression, Expression]], rest: list[Expression]
+    ) -> Node:
+        scan = found.scan
+        each = cost_of_first(scan, 1.0) if self._first_only else scan.cost
+        each += costs.PASS + scan.rows * costs.evaluation(found.rest)
+        work, hashed = left.rows * each, None
+        if pairs and not steps.is_single(left):
+            right = self._whole_as(scan.columns)
+            building = right.cost + right.rows * costs.KEEP
+            # Half of the hash table's cost goes into look-ups first, so no size costs more than thrice the better way.
+            after = max(round(building / each / 2), _LOOKUPS_MIN)
+            lefts, rights = zip(*pairs, strict=True)
+            hashed = nodes.Hashed(after, right, lefts, rights, walk.conjunction(rest))
+            if left.rows > after:
+                work = after * each + building + left.rows * (costs.PASS + self._tests)
+        return nodes.IndexJoin(
+            order=left.order if hashed is None else 0,
+            startup=left.startup + each,
+            cost=left.cost + work,
+            scan=scan,
+            condition=walk.conjunction(found.rest),
+            hashed=hashed,
+            **self._common(left, scan),
+        )
+
+    def _whole_as(self, columns: tuple[ColumnId, ...]) -> Node:
+        """All rows of the input, with the columns that its look-ups give."""
+        whole = self._whole
+        if not set(columns) <= set(whole.columns):
+            assert self._table is not None, "only a table is looked up"
+            scan = self._table[0]
+            wider = replace(scan, passed=frozenset(columns))
+            relation = walk.transformed(self._item.relation, lambda node: wider if node is scan else None)
+            whole = self._context.build(relation, ALL)
+        return steps.with_columns(whole, columns)
+
+    def _advised(self, left: Node) -> Node:
+        """The input's plan, with the index that would make look-ups possible if they would pay."""
+        whole = self._whole
+        if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
+            return whole
+        scan, own, _ = self._table
+        advice = advice_for(self._context, Places(scan), [*self._conditions, *own], ALL, whole.rows, left.rows)
+        return replace(whole, advice=advice)
+
+    def _hash_join(
+        self,
+        left: Node,
+        right: Node,
+        pairs: Sequence[tuple[Expression, Expression]],
+        rest: list[Expression],
+        rows: float | None = None,
+    ) -> Node:
+        building = right.cost + right.rows * costs.KEEP
+        common = self._common(left, right) | ({} if rows is None else {"rows": rows})
+        return nodes.HashJoin(
+            startup=building + left.startup,
+            cost=building + left.cost + left.rows * costs.PASS + common["rows"] * self._tests,
+            right=right,
+            left_keys=tuple(a for a, _ in pairs),
+            right_keys=tuple(b for _, b in pairs),
+            condition=walk.conjunction(rest),
+            **common,
+        )
+
+    def _nested_loop(self, left: Node) -> Node:
+        right = self._whole
+        return nodes.NestedLoop(
+            startup=right.cost + left.startup,
+            cost=right.cost + left.cost + left.rows * right.rows * (costs.PASS + self._tests),
+            right=right,
+            condition=walk.conjunction(self._conditions),
+            **self._common(left, right),
+        )
+
+    def _lateral(self, left: Node, right: Node, relation: Relation, conditions: list[Expression]) -> Node:
+        each = costs.RERUN + (cost_of_first(right, 1.0) if self._first_only else right.cost)
+        free = free_columns(relation)
+        if not free:  # it runs again all the same, which a nested loop without an outer column would not
+            free = frozenset(left.columns[:1])
+        return nodes.NestedLoop(
+            order=left.order if free else 0,
+            startup=left.startup + right.startup,
+            cost=left.cost + left.rows * each,
+            right=right if steps.is_single(left) else keep_independent_parts(right, free),
+            condition=walk.conjunction(conditions),
+            lateral=tuple(sorted(free)),
+            **self._common(left, right),
+        )
+
+
+def fixed_columns(inputs: Sequence[Input]) -> list[Expression]:
+    """The columns that the inputs' own conditions leave one value."""
+    return [column for item in inputs for column, _, _ in equalities(item.relation)]
+
+
+def _is_settled(condition: Expression, fixed: list[Expression]) -> bool:
+    """Whether both sides of a comparison have been narrowed to one value, so that it drops no further row."""
+    comparison = as_comparison(condition)
+    return comparison is not None and comparison.left in fixed and comparison.right in fixed
+
+
+def _as_table(relation: Relation) -> tuple[tree.Scan, list[Expression], list[Expression] | None] | None:
+    """A relation as a table, its conditions, and those that must come after its row security (None: it has none)."""
+    late: list[Expression] | None = None
+    if isinstance(relation, tree.Filter) and isinstance(relation.input, tree.AllowedRows):
+        relation, late = relation.input, walk.conjuncts(relation.condition)
+    if isinstance(relation, tree.AllowedRows):
+        relation, late = relation.input, late or []
+    own: list[Expression] = []
+    if isinstance(relation, tree.Filter):
+        relation, own = relation.input, walk.conjuncts(relation.condition)
+    return (relation, own, late) if isinstance(relation, tree.Scan) and not relation.part else None
+
+
+def _is_certain(node: Node) -> bool:
+    """Whether the estimate of a plan's rows rests on no condition."""
+    match node:
+        case nodes.TableScan(access=access, condition=condition):
+            return access.whole and access.index.primary and condition is None
+        case nodes.HashJoin(left=left, right=right, condition=None):
+            return _is_certain(left) and _is_certain(right)
+        case nodes.Project(input=inner):
+            return _is_certain(inner)
+    return False

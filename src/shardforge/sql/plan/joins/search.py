@@ -1,0 +1,154 @@
+"""The search for a join order: one input at a time is added to each of the best plans so far.
+
+Plans are left-deep. For each set of inputs only the best plan is kept, and of each size only the best few sets, so the
+search is complete for four inputs and takes polynomial time for many.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.plan import costs, steps
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
+from shardforge.sql.plan.joins.methods import Step, fixed_columns
+from shardforge.sql.plan.logical import columns_of
+from shardforge.sql.plan.nodes import Node
+
+_STEPS_MAX: Final = 800
+"""About so many joins are tried for a graph, unless one plan alone takes more."""
+
+
+class _Partial(NamedTuple):
+    """A plan for some of the inputs."""
+
+    node: Node
+    inputs: frozenset[int]
+    in_order: bool = False
+    """Whether it is on its way to the wanted order: it has it, or it has one row and a later input may give it."""
+
+
+def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
+    """The best plan for a tree of joins."""
+    if join.kind == "right":
+        join = replace(join, kind="left", left=join.right, right=join.left)
+    if join.kind == "full":
+        right = Input(join.right, frozenset(columns_of(join.right)), "full")
+        step, left = Step(context, right, walk.conjuncts(join.condition), []), context.build(join.left, ALL)
+        return min(step.ways(left, in_order=False), key=lambda node: node.cost)
+    whole = None if want == ALL else context.build(join, ALL)
+    if whole is not None and not want.order and want.rows >= whole.rows:
+        return whole
+    graph = graph_of(join, reorders="join_order" not in context.off)
+    share = 1.0 if whole is None else min(want.rows / whole.rows, 1.0)
+    plans = [plan for one in (graph, *turned(context, graph)) for plan in _Search(context, one, want, share).plans()]
+    if not plans:
+        assert whole is not None, "there is a plan without an order"
+        return whole
+    return min(plans, key=lambda node: cost_of_first(node, steps.rows_to_read(context.estimates, node, want)))
+
+
+class _Search:
+    """The search in one graph. `share`: the part of the rows that will be taken."""
+
+    def __init__(self, context: PlanContext, graph: Graph, want: Want, share: float) -> None:
+        self._context, self._graph, self._want, self._share = context, graph, want, share
+        self._fixed = fixed_columns(graph.inputs)
+        self._steps: dict[tuple[int, tuple[int, ...]], Step] = {}
+        self._conditions_of: list[list[int]] = [[] for _ in graph.inputs]
+        for number, condition in enumerate(graph.conditions):
+            for needed in condition.needs:
+                self._conditions_of[needed].append(number)
+
+    def plans(self) -> list[Node]:
+        """The plans for all inputs, in the wanted order if one is wanted."""
+        count = len(self._graph.inputs)
+        width = max(_STEPS_MAX // (count * count), 1)
+        partials = list(self._beginnings())
+        for size in range(1, count):
+            best: dict[tuple[frozenset[int], int], _Partial] = {}
+            for partial in sorted(partials, key=lambda partial: self._rank(partial, count - size))[:width]:
+                for larger in self._larger(partial):
+                    key = larger.inputs, larger.node.order
+                    if key not in best or self._rank(larger, 1) < self._rank(best[key], 1):
+                        best[key] = larger
+            partials = list(best.values())
+        return [partial.node for partial in partials if partial.node.order or not self._want.order]
+
+    def _rank(self, partial: _Partial, left: int) -> float:
+        """The cost of a plan for the rows that will be taken, and a guess at that of the joins that are `left`."""
+        node = partial.node
+        rows = node.rows * self._share
+        return cost_of_first(node, rows) + rows * left * costs.FETCH
+
+    def _beginnings(self) -> Iterator[_Partial]:
+        graph, context = self._graph, self._context
+        for number, item in enumerate(graph.inputs):
+            if not item.may_lead or graph.first not in (None, number):
+                continue
+            inputs, whole = frozenset((number,)), context.build(item.relation, ALL)
+            own = [c.expression for c in graph.conditions if c.needs <= inputs]
+            for node in self._first(item, whole):
+                yield _Partial(steps.filtered(context.estimates, node, own), inputs, bool(self._want.order))
+
+    def _first(self, item: Input, whole: Node) -> Iterator[Node]:
+        """The plans of the input that a join begins with."""
+        context, rows = self._context, max(whole.rows * self._share, 1.0) if self._want.few else ALL.rows
+        if not self._want.order:
+            yield replace(context.build(item.relation, Want(rows=rows)) if rows < whole.rows else whole, order=0)
+            return
+        keys = self._keys_over(item.columns)
+        if steps.is_single(whole):
+            yield replace(whole, order=0)
+        elif keys and (self._want.few or keys == self._want.order):
+            ordered = context.build(item.relation, Want(keys, rows))
+            if ordered.order:
+                yield ordered
+            if self._want.few and not ordered.order:  # sorted first, only its first rows are joined
+                yield steps.in_order(context.estimates, replace(whole, order=0), Want(keys))
+
+    def _keys_over(self, columns: frozenset[ColumnId]) -> tuple[tree.SortKey, ...]:
+        """The first keys of the wanted order, as far as they are about these columns."""
+        keys = self._want.order
+        count = next((n for n, key in enumerate(keys) if not walk.references(key) <= columns), len(keys))
+        return keys[:count]
+
+    def _larger(self, partial: _Partial) -> Iterator[_Partial]:
+        """The plan with one input more, in each way."""
+        graph, there = self._graph, partial.inputs
+        ready = [n for n, item in enumerate(graph.inputs) if n not in there and item.needs <= there]
+        due = {n: self._due(n, there) for n in ready}
+        connected = [n for n in ready if due[n] or graph.inputs[n].kind != "inner" or graph.inputs[n].lateral]
+        for number in connected or ready:
+            yield_point()
+            item, conditions = graph.inputs[number], [graph.conditions[n].expression for n in due[number]]
+            key = number, due[number] if item.kind == "inner" else ()
+            step = self._steps.get(key)
+            if step is None:
+                joining = conditions if item.kind == "inner" else list(item.own)
+                step = self._steps[key] = Step(self._context, item, joining, self._fixed)
+            for node in self._ways(partial, item, step):
+                done = node if item.kind == "inner" else steps.filtered(self._context.estimates, node, conditions)
+                yield _Partial(done, there | {number}, partial.in_order)
+
+    def _ways(self, partial: _Partial, item: Input, step: Step) -> Iterator[Node]:
+        left = partial.node
+        if not partial.in_order or left.order:
+            yield from (node for node in step.ways(left, in_order=partial.in_order) if node.order == left.order)
+            return
+        # The plan has one row so far. Either it stays so, or this input gives the order.
+        yield from filter(steps.is_single, step.ways(left, in_order=True))
+        keys = self._keys_over(item.columns | frozenset(left.columns))
+        if keys and item.kind == "inner" and not item.lateral:
+            yield from (node for node in step.again(left, Want(keys, self._want.rows)) if node.order)
+
+    def _due(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
+        """The conditions that can be checked once an input has been added."""
+        conditions = self._graph.conditions
+        return tuple(n for n in self._conditions_of[number] if len(conditions[n].needs - there) == 1)

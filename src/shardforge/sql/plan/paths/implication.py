@@ -1,0 +1,150 @@
+"""Whether a partial index has every row that a query wants.
+
+The answer is a condition itself, a *guard*. With constants it is true or false now. With parameters it is computed in
+each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.functions.registry import implementation
+from shardforge.sql.plan.comparisons import EQUAL, arms_of, as_comparison, is_inequality, same_key, strategy_of
+from shardforge.sql.plan.estimate import listed_values
+from shardforge.sql.plan.logical import rejects_null, substitute
+from shardforge.sql.plan.paths.terms import Places, terms_of
+from shardforge.sql.types import oids
+
+TRUE: Final = tree.Const(True, oids.BOOL)
+FALSE: Final = tree.Const(False, oids.BOOL)
+_ARMS_MAX: Final = 100
+_UNKNOWN: Final = object()
+
+
+def guard_for(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Expression:
+    """The condition under which `conditions` imply `predicate`: TRUE, FALSE, or an expression without a row."""
+    yield_point()
+    if predicate in conditions:
+        return TRUE
+    if isinstance(predicate, tree.BoolOp) and predicate.op == "and":
+        return joined("and", (guard_for(places, part, conditions) for part in predicate.args))
+    return joined("or", _ways(places, predicate, conditions))
+
+
+def _ways(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
+    match predicate:
+        case tree.BoolOp(op="or", args=args):
+            yield from (guard_for(places, arm, conditions) for arm in args)
+        case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True, row=False):
+            yield TRUE if any(rejects_null(condition, {column}) for condition in conditions) else FALSE
+        case tree.NullTest(arg=arg, negated=True, row=False):
+            yield TRUE if any(isinstance(c, tree.Call) and c.strict and arg in c.args for c in conditions) else FALSE
+    yield from _by_values(places, predicate, conditions)
+    for condition in conditions:
+        if 1 < len(arms := arms_of(condition)) <= _ARMS_MAX:
+            yield joined("and", (guard_for(places, predicate, walk.conjuncts(arm)) for arm in arms))
+
+
+def _by_values(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
+    """The predicate about one column, with the values that the conditions leave for that column in its place."""
+    columns = walk.references(predicate)
+    attnums = dict(places.scan.columns)
+    if len(columns) != 1 or not columns <= attnums.keys() or not _only_compares(predicate):
+        return
+    (column,) = columns
+    for term in terms_of(places, conditions):
+        if term.place != attnums[column] or not term.exact:
+            continue
+        values = listed_values(term.value) if term.many else (term.value,)
+        if values is None or len(values) > _ARMS_MAX:
+            continue
+        if term.strategy == EQUAL or _is_bound(predicate, lower=term.strategy > EQUAL):
+            yield joined("and", (decided(substitute(predicate, {column: value})) for value in values))
+
+
+def _is_bound(predicate: Expression, *, lower: bool) -> bool:
+    """Whether all values above, or below, one that passes the predicate pass it too."""
+    comparison = as_comparison(predicate)
+    if comparison is not None and not walk.references(comparison.left):
+        comparison = comparison.flipped()
+    if comparison is None or comparison.strategy == EQUAL or walk.references(comparison.right):
+        return False
+    return (comparison.strategy > EQUAL) is lower and not walk.has(comparison.left, tree.Call, tree.BoolOp)
+
+
+def _only_compares(predicate: Expression) -> bool:
+    """Whether it cannot fail, and cannot tell equal values apart, such as 1.0 and 1.00."""
+    for node in walk.nodes(predicate):
+        if isinstance(node, tree.Call | tree.ScalarArrayOp):
+            allowed = strategy_of(node.proc) is not None or is_inequality(node.proc)
+        elif isinstance(node, tree.Relabel):
+            allowed = same_key(node.arg.type, node.type)
+        else:
+            allowed = isinstance(node, _PLAIN)
+        if not allowed:
+            return False
+    return True
+
+
+_PLAIN: Final = (tree.ColumnRef, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.ArrayExpr)
+
+
+def joined(op: str, guards: Iterable[Expression]) -> Expression:
+    """The AND or the OR of guards, without those that are known."""
+    deciding, idle = (FALSE, TRUE) if op == "and" else (TRUE, FALSE)
+    left: list[Expression] = []
+    for guard in guards:
+        if guard is deciding:
+            return deciding
+        if guard is not idle and guard not in left:
+            left.append(guard)
+    return idle if not left else left[0] if len(left) == 1 else tree.BoolOp(op, tuple(left))
+
+
+def decided(guard: Expression) -> Expression:
+    """TRUE or FALSE where a guard compares nothing but constants; else the guard."""
+    value = _value(guard)
+    return guard if value is _UNKNOWN else TRUE if value else FALSE
+
+
+def _value(expression: Expression) -> Any:
+    match expression:
+        case tree.Const(value=value):
+            return value
+        case tree.Relabel(arg=arg):
+            return _value(arg)
+        case tree.NullTest(arg=arg, negated=negated, row=False) if (value := _value(arg)) is not _UNKNOWN:
+            return (value is None) is not negated
+        case tree.BooleanTest(arg=arg, test=test, negated=negated) if (value := _value(arg)) is not _UNKNOWN:
+            return (value is {"true": True, "false": False, "unknown": None}[test]) is not negated
+        case tree.BoolOp(op="not", args=(arg,)) if (value := _value(arg)) is not _UNKNOWN:
+            return None if value is None else not value
+        case tree.BoolOp(op="and" | "or" as op, args=args):
+            return _junction([_value(arg) for arg in args], deciding=op == "or")
+        case tree.Call(proc=proc, args=(left, right)):
+            return _compared(proc, left, right)
+        case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=use_or):
+            if (values := listed_values(array)) is not None:
+                return _junction([_compared(proc, left, value) for value in values], deciding=use_or)
+    return _UNKNOWN
+
+
+def _junction(values: Sequence[Any], *, deciding: bool) -> Any:
+    if deciding in values:
+        return deciding
+    return _UNKNOWN if _UNKNOWN in values else None if None in values else not deciding
+
+
+def _compared(proc: int, left: Expression, right: Expression) -> Any:
+    row, one, other = pgdata.proc_by_oid(proc), _value(left), _value(right)
+    if row is None or one is _UNKNOWN or other is _UNKNOWN or not (strategy_of(proc) or is_inequality(proc)):
+        return _UNKNOWN
+    found = implementation(row, (left.type, right.type), oids.BOOL)
+    if found is None or found.needs_context:
+        return _UNKNOWN
+    return None if one is None or other is None else found.call(one, other)

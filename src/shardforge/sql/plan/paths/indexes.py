@@ -1,0 +1,232 @@
+"""The path through each index: equalities on its first columns, then a range on the next one. Also unions of them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from shardforge.keys import BUCKETS, is_shape, width_classes
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.plan import costs
+from shardforge.sql.plan.accesses import Access, Bound, Match
+from shardforge.sql.plan.comparisons import EQUAL, GREATER_EQUAL, LESS_EQUAL, arms_of
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
+from shardforge.sql.plan.paths.indexed import over_scan
+from shardforge.sql.plan.paths.inverted import inverted_access
+from shardforge.sql.plan.paths.shapes import Edge
+from shardforge.sql.plan.paths.terms import Places, Term, terms_of
+
+_ROWS_MIN: Final = 200.0
+"""Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
+transaction that reads all of it conflicts with every writer."""
+_ARMS_MAX: Final = 2000
+
+
+@dataclass(frozen=True, slots=True)
+class Path:
+    """An access, with the entries that it is expected to read and the spans or keys that it seeks."""
+
+    access: Access
+    entries: float
+    seeks: float
+    used: frozenset[int] = frozenset()
+    """The conditions that narrow it, by their id()."""
+    guard: Expression = TRUE
+    """It has all rows only in executions in which this is true."""
+
+    def cost(self, *, fetches: bool = True) -> float:
+        """The cost of reading all of it. `fetches`: the rows behind the entries are read too."""
+        access = self.access
+        if access.point:
+            return self.seeks * costs.FETCH * (1 if access.index.primary or not fetches else 2)
+        if access.index.primary and not access.arms:
+            return (
+                self.seeks * costs.SEEK + (max(self.entries, _ROWS_MIN) if access.whole else self.entries) * costs.ROW
+            )
+        return self.seeks * costs.SEEK + self.entries * (costs.ENTRY + costs.FETCH * fetches)
+
+
+def paths_of(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> list[Path]:
+    """Every way to read the rows for which the conditions hold. The first one reads the whole table.
+
+    An index that no condition narrows is among them too, for its order.
+    """
+    table = places.scan.table
+    spans = BUCKETS if table.sharding.kind == "hash" else 1
+    found = [Path(Access(table.indexes[0], spans=spans), context.estimates.table_rows(table), spans)]
+    if "index_scans" not in context.off:
+        found += _index_paths(context, places, conditions)
+        if "index_unions" not in context.off:
+            found += _unions(context, places, conditions)
+    return found
+
+
+def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
+    scan = places.scan
+    terms = terms_of(places, conditions)
+    sure = [term for term in terms if term.guard is None]
+    for index in scan.table.indexes:
+        yield_point()
+        if index.state != "public" and not index.primary:
+            continue
+        predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate)
+        guard = TRUE if predicate is TRUE else FALSE if predicate is None else guard_for(places, predicate, conditions)
+        if predicate is None or guard is FALSE:
+            continue
+        reader = _IndexPaths(context, places, index, guard, predicate, conditions)
+        if index.inverted:
+            yield from reader.searched(conditions)
+            continue
+        yield from reader.spanned(sure)
+        if len(sure) < len(terms):
+            yield from (path for path in reader.spanned(terms) if path.guard != guard)
+
+
+class _IndexPaths:
+    """Makes the paths through one index that has all wanted rows, if `guard` is true."""
+
+    def __init__(
+        self,
+        context: PlanContext,
+        places: Places,
+        index: Index,
+        guard: Expression,
+        predicate: Expression,
+        conditions: Sequence[Expression],
+    ) -> None:
+        self._estimates, self._places, self._index, self._guard = context.estimates, places, index, guard
+        self._table = places.scan.table
+        self._statistics = context.estimates.of_index(self._table, index)
+        self._rows = context.estimates.table_rows(self._table)
+        self._implied: list[Expression] = []
+        """The conditions that every entry passes."""
+        self._narrowing: list[Expression] = []
+        if predicate is not TRUE:
+            parts, columns = walk.conjuncts(predicate), walk.references(predicate)
+            self._implied = [condition for condition in conditions if condition in parts]
+            self._narrowing = [c for c in conditions if not columns.isdisjoint(walk.references(c))]
+            self._rows *= context.estimates.share(parts) if self._statistics is None else self._statistics.share
+
+    def searched(self, conditions: Sequence[Expression]) -> Iterator[Path]:
+        """The path through an inverted index."""
+        access = inverted_access(self._places.scan, self._index, conditions)
+        if access is not None:
+            used = [*(search.condition for search in access.searches), *self._narrowing]
+            yield Path(access, max(self._rows * SEARCH_SHARE, 1.0), access.spans, frozenset(map(id, used)), self._guard)
+
+    def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
+        """The path through an ordered index."""
+        index, numbers = self._index, self._places.of_index(self._index)
+        equal: list[Term] = []
+        for number in numbers:
+            match = next((term for term in terms if term.place == number and term.strategy == EQUAL), None)
+            if match is None:
+                break
+            equal.append(match)
+        ranged = [term for term in terms if len(equal) < len(numbers) and term.place == numbers[len(equal)]]
+        low = next((term for term in ranged if term.strategy > EQUAL), None)
+        high = next((term for term in ranged if term.strategy < EQUAL), None)
+        space = IndexSpace(self._table, index)
+        shard = _shard_terms(space, terms)
+        if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
+            return
+        complete = len(equal) == len(numbers)
+        point = complete and index.unique and not any(term.null for term in equal)
+        taken = [*equal, *(term for term in (low, high) if term is not None), *(shard or ())]
+        exact = {id(term.condition): term.condition for term in taken if term.exact}
+        access = Access(
+            index=index,
+            equal=tuple(Match(term.value, term.many, term.null) for term in equal),
+            low=self._bound(low, GREATER_EQUAL, space, len(equal)),
+            high=self._bound(high, LESS_EQUAL, space, len(equal)),
+            shard=None if shard is None else tuple(term.value for term in shard),
+            point=point,
+            conditions=tuple((exact | {id(condition): condition for condition in self._implied}).values()),
+            asked=tuple({id(term.condition): term.condition for term in taken}.values()),
+            spans=1 if complete or space.kind != "hash" else BUCKETS,
+        )
+        keys = math.prod(list_size(term.value) for term in equal if term.many)
+        seeks = keys * access.spans
+        if low is not None or high is not None:
+            seeks *= len(width_classes(index.columns[len(equal)].type_oid))
+        used = frozenset(id(condition) for condition in (*(term.condition for term in taken), *self._narrowing))
+        guard = joined("and", (self._guard, *(term.guard for term in taken if term.guard is not None)))
+        entries = keys if point else self._entries(equal, taken[len(equal) :], keys)
+        yield Path(access, max(entries, 1.0), seeks, used, guard)
+
+    def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> float:
+        estimates = self._estimates
+        # A list that follows from an OR lets more pass than the OR.
+        lists = math.prod(list_size(term.value) / DEFAULT_DISTINCT for term in equal if not term.exact)
+        share = lists * math.prod(estimates.share((term.condition,)) for term in equal if term.exact)
+        if equal and self._statistics is not None:  # the index knows how its columns go together
+            mean = keys / max(self._statistics.distinct[len(equal) - 1], 1.0)
+            is_unknown = any(term.place < 0 or not term.exact for term in equal)
+            share = mean if is_unknown else max(share, mean) if len(equal) > 1 else share
+        rest = list({id(term.condition): term.condition for term in others if term not in equal}.values())
+        narrowed = BOUND_SHARE if any(len(arms_of(condition)) > 1 for condition in rest) else estimates.share(rest)
+        return self._rows * min(share, 1.0) * narrowed
+
+    def _bound(self, term: Term | None, inclusive: int, space: IndexSpace, at: int) -> Bound | None:
+        if term is None:
+            return None
+        parts, numbers = self._index.columns, self._places.of_index(self._index)
+        more: list[Expression] = []
+        following = (
+            () if space.kind == "colocated" else zip(term.more, numbers[at + 1 :], parts[at + 1 :], strict=False)
+        )
+        for (place, value), number, part in following:
+            if place != number or part.descending != parts[at].descending or is_shape(part.type_oid):
+                break
+            more.append(value)
+        of_right = isinstance(term.value, Edge) and term.value.of_right
+        return Bound(term.value, term.strategy == inclusive or not term.exact, of_right, tuple(more))
+
+
+def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
+    """The values of the shard key, when the conditions give one for each of its columns."""
+    single = {t.place: t for t in reversed(terms) if t.strategy == EQUAL and not t.many and not t.null}
+    known = bool(space.shard_key) and all(attnum in single for attnum in space.shard_key)
+    return [single[attnum] for attnum in space.shard_key] if known else None
+
+
+def _unions(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
+    """For each OR of which an index answers every arm: the rows that any of these indexes has."""
+    plain = [condition for condition in conditions if len(arms_of(condition)) == 1]
+    for condition in conditions:
+        arms = arms_of(condition)
+        if not 1 < len(arms) <= _ARMS_MAX:
+            continue
+        found: list[Path] = []
+        for arm in arms:
+            parts = walk.conjuncts(arm)
+            own = set(map(id, parts))
+            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.guard is TRUE and p.used & own]
+            if not paths:
+                break
+            found.append(min(paths, key=Path.cost))
+        else:
+            access = Access(places.scan.table.indexes[0], arms=tuple(p.access for p in found), asked=(condition,))
+            used = frozenset.intersection(*(path.used for path in found)) | {id(condition)}
+            seeks = sum(path.seeks for path in found if not (path.access.point and path.access.index.primary))
+            yield Path(access, sum(path.entries for path in found), seeks, used)
+
+
+def readable(index: Index) -> bool:
+    """Whether any query may read the index: it is complete, and every row of the table is in it."""
+    return index.state == "public" and index.predicate is None
+
+
+def is_covered(scan: tree.Scan, access: Access, attnums: Sequence[int]) -> bool:
+    """Whether the entries of an access tell these columns, so that no row has to be fetched."""
+    if access.index.primary or access.searches:
+        return False
+    return IndexSpace(scan.table, access.index).tells(attnums)

@@ -1,0 +1,50 @@
+"""The order in which a path gives its rows: that of the index's columns, and among equal ones the primary key's."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from shardforge.keys import is_shape
+from shardforge.sql.bind import tree
+from shardforge.sql.catalog.descriptors import IndexColumn
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.comparisons import EQUAL
+from shardforge.sql.plan.paths.terms import Places, Term
+
+
+def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]) -> tuple[Access, int]:
+    """The access, read forwards or backwards, and how many of the first keys its rows then come by."""
+    if access.single:
+        return access, len(keys)
+    table, index = places.scan.table, access.index
+    if access.point or access.searches or access.arms or any(match.many for match in access.equal):
+        return access, 0
+    if any(is_shape(part.type_oid) for part in index.columns):
+        return access, 0
+    if table.sharding.kind == "colocated" and index.primary and access.shard is None:
+        return access, 0
+    fixed = {term.place for term in terms if term.strategy == EQUAL and not term.many and term.guard is None}
+    parts: dict[int, IndexColumn] = {}
+    for source in (index, table.indexes[0]):
+        for number, part in zip(places.of_index(source), source.columns, strict=True):
+            if number not in fixed:
+                parts.setdefault(number, part)
+    never_null = {column.id for column in table.columns if column.not_null}
+    never_null |= {term.place for term in terms if not term.null}
+    left, backwards, given = list(parts.items()), None, 0
+    for key in keys:
+        place = places.keyed(key.expression)
+        is_settled = not left or places.is_known(key.expression) or (place is not None and place.number in fixed)
+        if not is_settled:
+            number, part = left.pop(0)
+            reverse = part.descending != key.descending
+            nulls_fit = (part.nulls_first != key.nulls_first) == reverse or number in never_null
+            if place is None or place.number != number or not nulls_fit or backwards not in (None, reverse):
+                break
+            fixed.add(number)
+            backwards = reverse
+        given += 1
+    if backwards is None:  # no key needs the index
+        return access, given if given == len(keys) else 0
+    return replace(access, reverse=backwards, merged=access.spans > 1), given

@@ -1,0 +1,58 @@
+"""The range of texts that a pattern can match: those that begin as it does. Keys have texts in code point order."""
+
+from __future__ import annotations
+
+import re
+import sys
+from dataclasses import dataclass
+from typing import Final, cast
+
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.types import oids
+
+_PREFIX_MAX: Final = 256
+"""The characters of a pattern that are looked at. More would hardly narrow the range."""
+_LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)*", re.DOTALL)
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_SURROGATES: Final = range(0xD800, 0xE000)
+
+
+@dataclass(frozen=True, slots=True)
+class PrefixBound:
+    """The lower or upper end of that range; NULL for a pattern without a prefix. `like`: `arg` is a LIKE pattern."""
+
+    arg: Expression
+    like: bool
+    upper: bool
+    type: int = oids.TEXT
+    typmod: int = -1
+
+    def of(self, pattern: str) -> str | None:
+        """The bound for one pattern."""
+        prefix = pattern[:_PREFIX_MAX]
+        if self.like:
+            literal = _LITERAL.match(prefix)
+            assert literal is not None, "the empty text matches"
+            prefix = _ESCAPE.sub(r"\1", literal[0])
+        prefix = prefix.rstrip(chr(sys.maxunicode))  # nothing comes behind that character
+        if not prefix or not self.upper:
+            return prefix or None
+        following = ord(prefix[-1]) + 1
+        return prefix[:-1] + chr(_SURROGATES.stop if following in _SURROGATES else following)
+
+
+def prefix_bounds(condition: tree.Call) -> tuple[Expression, Expression] | None:
+    """The bounds of the texts for which LIKE or starts_with can be true. Those of a constant pattern are constants."""
+    row, pattern = pgdata.proc_by_oid(condition.proc), condition.args[1]
+    if (
+        row is None or row.prosrc not in ("textlike", "text_starts_with") or pgdata.extension_of(row.oid)
+    ):  # citext has its own
+        return None
+    low, high = (PrefixBound(pattern, row.prosrc == "textlike", upper) for upper in (False, True))
+    if not isinstance(pattern, tree.Const):
+        return cast("Expression", low), cast("Expression", high)
+    if pattern.value is None or low.of(pattern.value) is None:
+        return None
+    return tree.Const(low.of(pattern.value), oids.TEXT), tree.Const(high.of(pattern.value), oids.TEXT)

@@ -1,0 +1,224 @@
+"""The plan that reads one table: the cheapest path, and what an execution may change to.
+
+Estimates are means over the values of parameters, and one tenant may have a thousand times the rows of another. So the
+plan keeps *rivals*: paths that other conditions narrow. See `nodes.Race`. A path that has all rows only for some values
+of the parameters is one side of a `nodes.Branch`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from copy import copy
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.comparisons import arms_of
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.advice import advice_for
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided, joined
+from shardforge.sql.plan.paths.indexes import Path, is_covered, paths_of
+from shardforge.sql.plan.paths.order import ordered
+from shardforge.sql.plan.paths.partitions import narrowed
+from shardforge.sql.plan.paths.terms import Places, terms_of
+
+RIVALS_MAX: Final = 2
+_PACE: Final = 2.0
+"""A rival takes over when it would cost so many times what the scan has cost so far."""
+_BRANCHES_MAX: Final = 4
+_ROW_KEY: Final = 0
+
+
+def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expression], want: Want) -> Node:
+    """The plan for the rows of a table that pass the conditions."""
+    known = narrowed(scan, conditions, context.catalog)
+    if known is None:
+        return nodes.ValuesScan(columns=tuple(column for column, _ in scan.columns), rows=0.0, lists=())
+    reader = _Reader(context, scan, known)
+    plan = reader.plan(TRUE, want)
+    guarded = list(_guarded(context, reader, want))
+    sure = next((node for guard, node in guarded if guard is TRUE), None)
+    if sure is not None or not guarded:
+        return sure or plan
+    order = want.order if any(node.order for node in (plan, *(node for _, node in guarded))) else ()
+
+    def finished(node: Node) -> Node:
+        return steps.in_order(context.estimates, node, Want(order, want.rows))
+
+    taken = want.rows if order == want.order else ALL.rows
+    sides = sorted(((guard, finished(node)) for guard, node in guarded), key=lambda s: cost_of_first(s[1], taken))
+    whole = finished(plan)
+    sides = [side for side in sides[:_BRANCHES_MAX] if cost_of_first(side[1], taken) < cost_of_first(whole, taken)]
+    if not sides:
+        return plan
+    columns = reader.columns(())
+    whole = steps.with_columns(whole, columns)
+    for guard, node in reversed(sides):
+        then = steps.with_columns(node, columns)
+        whole = nodes.Branch(columns=columns, guard=guard, then=then, otherwise=whole, **steps.streaming(then))
+    return whole
+
+
+def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tuple[Expression, Node]]:
+    """The plans that are right only for some values of the parameters, each with its guard."""
+    guards: list[Expression] = []
+    for path in reader.paths:
+        if path.guard is not TRUE and path.guard not in guards:
+            guards.append(path.guard)
+            yield path.guard, reader.plan(path.guard, want)
+    for condition in reader.conditions if "index_scans" not in context.off else ():
+        guard, rest = _optional(reader.places, condition)
+        if guard is not FALSE:
+            conditions = [part for c in reader.conditions for part in (rest if c is condition else (c,))]
+            yield guard, _Reader(context, reader.scan, conditions).plan(TRUE, want)
+
+
+def _optional(places: Places, condition: Expression) -> tuple[Expression, list[Expression]]:
+    """`$1 IS NULL OR a = $1` as a guard, that no arm without a column is true, and the conditions under it."""
+    arms = arms_of(condition)
+    fixed = [arm for arm in arms if places.is_known(arm)] if len(arms) > 1 else []
+    if not fixed or len(fixed) == len(arms):
+        return FALSE, []
+    guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))
+    rest = tuple(arm for arm in arms if arm not in fixed)
+    return guard, walk.conjuncts(rest[0] if len(rest) == 1 else tree.BoolOp("or", rest))
+
+
+class LookUp(NamedTuple):
+    """The scan for one outer row, and the conditions of the join that it leaves to be checked."""
+
+    scan: nodes.TableScan
+    rest: list[Expression]
+
+
+def look_up(context: PlanContext, scan: tree.Scan, own: list[Expression], joining: list[Expression]) -> LookUp | None:
+    """The cheapest way to find the partners of an outer row; None where no condition of the join narrows an index."""
+    reader, narrowing = _Reader(context, scan, [*joining, *own]), set(map(id, joining))
+    paths = [path for path in reader.paths if path.guard is TRUE and path.used & narrowing]
+    paths = [path for path in paths if not (path.access.whole or path.access.arms)]
+    if not paths:
+        return None
+    best = min((reader.scan_by(path, checked=own) for path in paths), key=lambda node: node.cost)
+    return LookUp(best, [condition for condition in joining if condition not in best.access.conditions])
+
+
+class _Reader:
+    """The paths for one table and its conditions."""
+
+    def __init__(self, context: PlanContext, scan: tree.Scan, conditions: list[Expression]) -> None:
+        self._context, self.scan, self.conditions = context, scan, conditions
+        self.places = Places(scan)
+        self.paths = paths_of(context, self.places, conditions)
+        passing = self.paths[0].entries * context.estimates.share(conditions)
+        self._rows = max(min(passing, *(path.entries for path in self.paths)), 1.0)
+
+    def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:
+        """The columns that are used above the scan, or by these conditions."""
+        passed = self.scan.passed
+        needed = None if passed is None else passed | walk.references(tuple(conditions))
+        return tuple(column for column, _ in self.scan.columns if needed is None or column in needed)
+
+    def scan_by(self, path: Path, order: int = 0, checked: Sequence[Expression] | None = None) -> nodes.TableScan:
+        """The scan of one path. It checks the conditions that the path leaves, or only those among `checked`."""
+        scan, access = self.scan, path.access
+        taken = set(map(id, access.conditions))
+        rest = [c for c in (self.conditions if checked is None else checked) if id(c) not in taken]
+        columns, attnums = self.columns(rest), dict(scan.columns)
+        numbers = tuple(attnums[column] for column in columns)
+        # A change takes all columns, and reads its rows again by their keys.
+        may_cover = scan.passed is not None and "index_only_scans" not in self._context.off
+        index_only = may_cover and is_covered(scan, access, numbers)
+        gathers = bool(access.arms or access.searches)
+        return nodes.TableScan(
+            columns=columns,
+            rows=self._rows,
+            order=order,
+            startup=path.cost(fetches=False) if gathers else costs.SEEK * (path.seeks if access.merged else 1),
+            cost=max(path.cost(fetches=not index_only), costs.SEEK) + path.entries * costs.evaluation(rest),
+            table=scan.table,
+            alias=scan.alias,
+            attnums=numbers,
+            access=access,
+            condition=walk.conjunction(rest),
+            index_only=index_only,
+            ordered=order > 0,
+        )
+
+    def plan(self, guard: Expression, want: Want) -> Node:
+        """The plan for the executions in which a guard is true."""
+        paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
+        narrow = [path for path in paths if path.used]
+        scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
+        taken = ALL.rows if want.order else want.rows
+        path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], taken)))
+        walks = list(self._walks([path] if path.access.point else paths, want)) if want.order else []
+        if walks:
+            path, best = min(walks, key=lambda pair: self._cost(pair[1], want))
+        read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
+        best = replace(best, advice=advice_for(self._context, self.places, self.conditions, want, read))
+        rivals = [] if path.access.point or "rival_indexes" in self._context.off else _rivals(path, narrow)
+        return self._race(path, best, rivals, want) if rivals else best
+
+    def _cost(self, node: Node, want: Want) -> float:
+        estimates = self._context.estimates
+        return cost_of_first(steps.in_order(estimates, node, want) if node.order else node, want.rows)
+
+    def _walks(self, paths: Sequence[Path], want: Want) -> Iterator[tuple[Path, nodes.TableScan]]:
+        """The scans that give some of the wanted order."""
+        terms = terms_of(self.places, self.conditions)
+        for path in paths if "index_order" not in self._context.off else ():
+            access, given = ordered(self.places, path.access, terms, want.order)
+            if given == len(want.order) or (given and want.few):
+                walk_ = replace(path, access=access)
+                yield walk_, self.scan_by(walk_, given)
+
+    def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Want) -> Node:
+        """The chosen scan, with the rivals that an execution may change to. All yield the same columns."""
+        context, scan = self._context, self.scan
+        key = next((column for column, attnum in scan.columns if attnum == _ROW_KEY), None)
+        if key is None:
+            key = context.ids.take()
+            scan = replace(scan, columns=(*scan.columns, (key, _ROW_KEY)))
+        keys = want.order[: chosen.order]
+        left = [self.scan_by(rival).condition for rival in (path, *rivals)]
+        passed = frozenset((*self.columns(()), key, *walk.references((tuple(left), keys))))
+        reader = copy(self)
+        reader.scan = replace(scan, passed=None if scan.passed is None else passed)
+        first = replace(reader.scan_by(path, chosen.order), advice=chosen.advice)
+        plans = [steps.in_order(context.estimates, reader.scan_by(rival), Want(keys)) for rival in rivals]
+        taken = steps.rows_to_read(context.estimates, first, want)
+        each = max(first.cost / path.entries, costs.ROW)  # for a row of the scan
+        each = min(each, costs.ENTRY + costs.FETCH + costs.evaluation(self.conditions))
+        rival_leads = cost_of_first(plans[0], taken) < cost_of_first(first, taken)
+        return nodes.Race(
+            columns=first.columns,
+            scan=first,
+            rivals=tuple(
+                nodes.Rival(rival.access, plan, pace=_PACE * each * rival.entries / plan.cost)
+                for rival, plan in zip(rivals, plans, strict=True)
+            ),
+            key=key,
+            counts_first=rival_leads or not (path.used or keys),
+            **steps.streaming(plans[0] if rival_leads else first),
+        )
+
+
+def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:
+    """The cheapest paths that may have fewer entries than the chosen one: a further condition narrows each."""
+    found: list[Path] = []
+    for path in sorted(paths, key=Path.cost):
+        is_known = all(match.null for match in path.access.equal) and not _has_values(path.access)
+        if is_known and path.entries * 2 > chosen.entries:  # no parameter can make it smaller
+            continue
+        if len(found) < RIVALS_MAX and not any(path.used <= other.used for other in (chosen, *found)):
+            found.append(path)
+    return found
+
+
+def _has_values(access: Access) -> bool:
+    return bool(access.low or access.high or access.searches or access.arms)

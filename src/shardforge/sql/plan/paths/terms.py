@@ -1,0 +1,265 @@
+"""Conditions as terms: statements about one column, or one expression of an index, that keys can answer.
+
+A term compares its place with a value that is known before a row is read: a constant, a parameter, or a column of an
+outer row. The value's type has the same keys as the place's.
+
+    a = 1, a < 1, a IN (1, 2), a IS NULL, flag, NOT flag      as they stand
+    a = 1 OR a = 2                                            a IN (1, 2)
+    a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is checked again
+    (a, b) < (1, 2)                                           a bound over two columns
+    a LIKE 'abc%'                                             a >= 'abc' AND a < 'abd'
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, cast
+
+from shardforge.keys import is_shape
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Index, IndexColumn
+from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
+from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, is_current
+from shardforge.sql.plan.comparisons import (
+    EQUAL,
+    GREATER,
+    GREATER_EQUAL,
+    LESS,
+    LESS_EQUAL,
+    Comparison,
+    arms_of,
+    as_comparison,
+    same_key,
+    strategy_of,
+    without_relabel,
+)
+from shardforge.sql.plan.counterpart import counterpart
+from shardforge.sql.plan.paths.indexed import over_scan
+from shardforge.sql.plan.paths.prefixes import prefix_bounds
+from shardforge.sql.plan.paths.shapes import Edge, edge_limits
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_array, type_by_oid
+from shardforge.storedtypes import kind_of
+
+_ROW_STRATEGIES: Final = {"<": LESS_EQUAL, "<=": LESS_EQUAL, ">": GREATER_EQUAL, ">=": GREATER_EQUAL}
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """`strategy` compares the `place` with `value`, or with each element of that array (`many`).
+
+    A term that is not `exact` lets more rows pass than its `condition`, which is then checked again.
+    """
+
+    place: int
+    strategy: int
+    value: Expression
+    condition: Expression
+    many: bool = False
+    exact: bool = True
+    null: bool = False
+    """Whether it says IS NULL."""
+    more: tuple[tuple[int, Expression], ...] = ()
+    """The further places and values of a row comparison."""
+    guard: Expression | None = None
+    """The term holds only in executions in which this is true."""
+
+
+class Place(NamedTuple):
+    """A column by its attnum, or what an index computes by a negative number; with the type of its keys."""
+
+    number: int
+    type: int
+
+
+class Places:
+    """The places of one scan."""
+
+    def __init__(self, scan: tree.Scan) -> None:
+        self.scan = scan
+        self.own = frozenset(column for column, _ in scan.columns)
+        types = {column.id: column.type_oid for column in scan.table.columns}
+        self._columns = {column: Place(attnum, types[attnum]) for column, attnum in scan.columns if attnum > 0}
+        self._computed: dict[IndexColumn, Place] = {}
+        self._expressions: list[tuple[Expression, Place]] = []
+        for index in scan.table.indexes:
+            for part in () if index.inverted else index.columns:
+                if part.expression is not None or part.sort_keys:
+                    self._add(part)
+
+    def _add(self, part: IndexColumn) -> None:
+        expression = None if part.expression is None else over_scan(self.scan, part.expression)
+        if part.sort_keys:
+            column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
+            locale = part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]
+            usable = column is not None and is_current(part.sort_keys)
+            expression = tree.CollationKey(tree.ColumnRef(column, 0), locale) if column and usable else None
+        new = Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
+        place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
+        if expression is not None:
+            self._expressions.append((expression, place))
+
+    def of_index(self, index: Index) -> list[int]:
+        """The place of each column of an index."""
+        return [self._computed[part].number if part in self._computed else part.column_id for part in index.columns]
+
+    def of(self, expression: Expression) -> Place | None:
+        """The place that an expression stands for."""
+        plain = without_relabel(expression)
+        if isinstance(plain, tree.ColumnRef) and plain.column in self._columns:
+            return self._columns[plain.column]
+        if isinstance(plain, tree.CollationKey) and isinstance(column := without_relabel(plain.arg), tree.ColumnRef):
+            plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.locale)
+        return next((place for indexed, place in self._expressions if indexed in (expression, plain)), None)
+
+    def keyed(self, expression: Expression) -> Place | None:
+        """The same, where the expression's type orders and compares as the place's keys do."""
+        place = self.of(expression)
+        return place if place is not None and same_key(place.type, expression.type) else None
+
+    def is_known(self, value: Expression) -> bool:
+        """Whether a value is known before a row is read."""
+        return self.own.isdisjoint(walk.references(value)) and not walk.is_volatile(value)
+
+
+def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
+    """All that the conditions say about single places, the exact terms first."""
+    found = [term for condition in conditions for term in _terms(places, condition)]
+    return sorted(found, key=lambda term: (not term.exact, term.many))
+
+
+def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term]:
+    """The terms that compare a column with a value in every execution."""
+    terms = terms_of(Places(scan), conditions)
+    return [term for term in terms if term.place > 0 and not term.null and term.guard is None]
+
+
+def _terms(places: Places, condition: Expression) -> Iterator[Term]:
+    yield_point()
+    match condition:
+        case tree.ScalarArrayOp():
+            yield from _from_list(places, condition)
+        case tree.NullTest(arg=arg, negated=False, row=False) if (place := places.of(arg)) is not None:
+            yield Term(place.number, EQUAL, tree.Const(None, place.type), condition, null=True)
+        case tree.BoolOp(op="or"):
+            yield from _from_arms(places, condition)
+        case tree.RowCompare():
+            yield from _from_rows(places, condition)
+        case tree.BoolOp(op="not", args=(arg,)) | tree.BooleanTest(arg=arg, test="false", negated=False):
+            yield from _from_flag(places, arg, condition, value=False)
+        case tree.BooleanTest(arg=arg, test="true", negated=False) | (tree.ColumnRef() as arg):
+            yield from _from_flag(places, arg, condition, value=True)
+        case tree.Call() if (comparison := as_comparison(condition)) is not None:
+            yield from _from_comparison(places, comparison, condition)
+            yield from _from_comparison(places, comparison.flipped(), condition)
+        case tree.Call():
+            yield from _from_pattern(places, condition)
+            yield from _from_shapes(places, condition)
+
+
+def _from_flag(places: Places, flag: Expression, condition: Expression, *, value: bool) -> Iterator[Term]:
+    place = places.keyed(flag)
+    if place is not None:
+        yield Term(place.number, EQUAL, tree.Const(value, oids.BOOL), condition)
+
+
+def _from_comparison(places: Places, comparison: Comparison, condition: Expression) -> Iterator[Term]:
+    strategy, left, value = comparison
+    place = places.keyed(left)
+    if place is None or not places.is_known(value):
+        return
+    if is_shape(place.type) and strategy != EQUAL:  # the index has another order
+        return
+    if same_key(place.type, value.type):
+        yield Term(place.number, strategy, value, condition)
+    elif place.type == left.type and are_mixed(place.type, value.type):  # date, timestamp and timestamptz
+        if is_later(place.type, value.type):
+            yield Term(place.number, strategy, counterpart(value, place.type, "same"), condition)
+        elif strategy == EQUAL:
+            yield Term(place.number, strategy, counterpart(value, place.type, "any"), condition, many=True)
+        else:
+            limit = counterpart(value, place.type, "low" if strategy > EQUAL else "high")
+            yield Term(place.number, strategy, limit, condition, exact=False)
+
+
+def _from_list(places: Places, condition: tree.ScalarArrayOp) -> Iterator[Term]:
+    place, array = places.keyed(condition.left), condition.array
+    if place is None or not condition.use_or or strategy_of(condition.proc) != EQUAL:
+        return
+    if not places.is_known(array) or not is_array(array.type):
+        return
+    given = type_by_oid(array.type).element
+    if place.type == condition.left.type and are_mixed(place.type, given) and is_later(place.type, given):
+        yield Term(place.number, EQUAL, counterpart(array, place.type, "same"), condition, many=True)
+    elif same_key(place.type, given):
+        yield Term(place.number, EQUAL, array, condition, many=True)
+
+
+def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
+    """The terms that hold whichever arm of an OR is true."""
+    arms, found = arms_of(condition), []
+    for arm in arms:
+        terms = terms_of(places, walk.conjuncts(arm))
+        found.append([t for t in terms if not (t.many or t.null or t.guard or isinstance(t.value, Edge))])
+        if not found[-1]:
+            return
+    for place in dict.fromkeys(term.place for term in found[0]):
+        equal = _of_each(found, place, (EQUAL,))
+        if equal and not is_array(oid := equal[0].value.type) and type_by_oid(oid).array:
+            values = tree.ArrayExpr(tuple(term.value for term in equal), type_by_oid(oid).array)
+            exact = all(term.exact and term.condition is arm for term, arm in zip(equal, arms, strict=True))
+            yield Term(place, EQUAL, values, condition, many=True, exact=exact)
+            continue
+        for strategy, strict in ((LESS_EQUAL, LESS), (GREATER_EQUAL, GREATER)):
+            bounds = _of_each(found, place, (strict, strategy, EQUAL))
+            if bounds and not is_shape(oid := bounds[0].value.type):
+                # GREATEST leaves out NULL, and an arm that compares with NULL has no rows.
+                widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid)
+                yield Term(place, strategy, widest, condition, exact=False)
+
+
+def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
+    """One such term of each arm; none at all unless each arm has one."""
+    found = [next((t for t in terms if t.place == place and t.strategy in strategies), None) for terms in arms]
+    return [] if None in found else cast("list[Term]", found)
+
+
+def _from_rows(places: Places, condition: tree.RowCompare) -> Iterator[Term]:
+    strategy = _ROW_STRATEGIES[condition.op]
+    flipped = LESS_EQUAL + GREATER_EQUAL - strategy
+    for ours, theirs, way in ((condition.left, condition.right, strategy), (condition.right, condition.left, flipped)):
+        pairs: list[tuple[int, Expression]] = []
+        for side, value, (less, _) in zip(ours, theirs, condition.procs, strict=True):
+            place = places.keyed(side)
+            if place is None or is_shape(place.type) or strategy_of(less) != LESS:
+                break
+            if not same_key(place.type, value.type) or not places.is_known(value):
+                break
+            pairs.append((place.number, value))
+        if pairs:
+            yield Term(pairs[0][0], way, pairs[0][1], condition, exact=False, more=tuple(pairs[1:]))
+
+
+def _from_pattern(places: Places, condition: tree.Call) -> Iterator[Term]:
+    place = places.keyed(condition.args[0]) if len(condition.args) == 2 else None
+    if place is None or kind_of(place.type) != "text" or not places.is_known(condition.args[1]):
+        return
+    bounds = prefix_bounds(condition)
+    if bounds is not None:
+        low, high = bounds
+        guard = None if isinstance(high, tree.Const) else tree.NullTest(high, negated=True)
+        term = Term(place.number, GREATER_EQUAL, low, condition, exact=False, guard=guard)
+        yield from (term, replace(term, strategy=LESS_EQUAL, value=high))
+
+
+def _from_shapes(places: Places, condition: Expression) -> Iterator[Term]:
+    def number_of(expression: Expression) -> int | None:
+        place = places.of(expression)
+        return None if place is None else place.number
+
+    for number, strategy, edge in edge_limits(condition, number_of):
+        if places.is_known(edge.arg):
+            yield Term(number, strategy, cast("Expression", edge), condition, exact=False)

@@ -1,0 +1,53 @@
+"""A WITH query that is read once is put in the place of its name, as PostgreSQL does.
+
+    WITH w AS (SELECT * FROM t) SELECT * FROM w WHERE id = 7   ->   SELECT * FROM (SELECT * FROM t) w WHERE id = 7
+
+It stays when it is MATERIALIZED or recursive, and when it locks, writes or is volatile.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.plan.logical import Relation, is_repeatable
+
+
+def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
+    """The rule. RETURNING and the other parts of the `statement` may read a WITH query of `relation` too."""
+    if not walk.has(relation, tree.With):
+        return relation
+    everywhere, here = _readers(statement), _readers(relation)
+    inlined: dict[int, Relation] = {}
+
+    def change(node: Any) -> Any:
+        if isinstance(node, tree.Insert | tree.Update | tree.Delete):  # it is planned as a statement of its own
+            return node
+        if isinstance(node, tree.CteScan) and node.name in inlined:
+            return tree.Project(inlined[node.name], tuple((own, tree.ColumnRef(c, 0)) for own, c in node.columns))
+        if not isinstance(node, tree.With):
+            return None
+        kept = []
+        for cte in node.ctes:
+            changed = walk.transformed(cte, change)
+            if everywhere[cte.name] == here[cte.name] == 1 and _may_move(changed) and cte.name not in in_changes:
+                inlined[cte.name] = changed.query
+            else:
+                kept.append(changed)
+        body = walk.transformed(node.body, change)
+        return replace(node, ctes=tuple(kept), body=body) if kept else body
+
+    in_changes = _readers(
+        tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Insert | tree.Update | tree.Delete))
+    )
+    return walk.transformed(relation, change)
+
+
+def _readers(value: Any) -> Counter[int]:
+    return Counter(node.name for node in walk.nodes(value) if isinstance(node, tree.CteScan))
+
+
+def _may_move(cte: tree.Cte) -> bool:
+    return not cte.materialized and cte.recursive is None and is_repeatable(cte.query)

@@ -1,0 +1,68 @@
+"""A subquery in a condition that takes nothing from the rows is run before them, and its value is a parameter.
+
+    SELECT * FROM t WHERE id = (SELECT max(id) FROM u)   ->   $0 = (SELECT ...); SELECT * FROM t WHERE id = $0
+
+An error in the subquery is kept until its value is used.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Apply, Parameter, Relation, defined, free_columns, with_inputs, with_query
+
+
+def subqueries_as_parameters(relation: Relation) -> Relation:
+    """The rule."""
+    return _query(relation) if walk.has(relation, Apply) else relation
+
+
+def _query(root: Relation) -> Relation:
+    """A part that runs as a whole, perhaps again for each outer row, with the parameters for it above it."""
+    found: list[Apply] = []
+    own = defined(root)
+
+    def visit(relation: Relation) -> Relation:
+        match relation:
+            case tree.With(ctes=ctes, body=body):  # no subquery leaves the WITH queries that it may read
+                return replace(relation, ctes=tuple(with_query(cte, _query) for cte in ctes), body=_query(body))
+            case tree.Join(left=left, right=right, lateral=True):
+                return replace(relation, left=visit(left), right=_query(right))
+            case Apply(input=inner, subquery=subquery):
+                query = replace(subquery.query, root=subqueries_as_parameters(subquery.query.root))
+                return replace(relation, input=visit(inner), subquery=replace(subquery, query=query))
+            case tree.Filter(input=inner, condition=condition):
+                taken: list[Apply] = []
+                inner = _without(visit(inner), walk.references(condition), own, taken)
+                found.extend(taken)
+                return tree.Filter(inner, _lazily(condition, {apply.column for apply in taken}))
+        return with_inputs(relation, visit)
+
+    root = visit(root)
+    for apply in found:
+        root = Parameter(root, apply.column, apply.subquery)
+    return root
+
+
+def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken: list[Apply]) -> Relation:
+    """The input of a condition without the subqueries that can be run first; these are `taken`."""
+    if not isinstance(relation, Apply):
+        return relation
+    subquery = relation.subquery
+    if relation.column in used and subquery.test is None and own.isdisjoint(free_columns(subquery)):
+        taken.append(relation)
+        return _without(relation.input, used, own, taken)
+    return replace(relation, input=_without(relation.input, used - walk.references(subquery), own, taken))
+
+
+def _lazily(condition: tree.Expression, columns: set[ColumnId]) -> tree.Expression:
+    def change(node: Any) -> Any:
+        if isinstance(node, tree.ColumnRef) and node.column in columns:
+            return LazyColumn(node, node.type, node.typmod)
+        return node if isinstance(node, LazyColumn) else None
+
+    return walk.transformed(condition, change) if columns else condition

@@ -1,0 +1,182 @@
+"""What nobody looks at is not computed: columns, subqueries, aggregates, and left joins that add one row at most.
+
+    SELECT count(*) FROM (SELECT * FROM orders o LEFT JOIN account a ON a.id = o.account_id) q
+    ->   SELECT count(*) FROM orders
+
+What is volatile stays, as in PostgreSQL.
+Source: PostgreSQL 15, remove_unused_subquery_outputs (allpaths.c) and remove_useless_joins (analyzejoins.c).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from typing import Any, TypeAlias, TypeVar
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key, without_relabel
+from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of, is_repeatable, with_query
+
+T = TypeVar("T")
+Needed: TypeAlias = AbstractSet[ColumnId] | None
+"""The columns that are used above; None: all of them."""
+
+
+def without_unused_columns(relation: Relation) -> Relation:
+    """The rule for columns. Each scan learns which of its columns are used above its conditions."""
+    return _Pruner(joins=False).pruned(relation, None)
+
+
+def without_unused_joins(relation: Relation) -> Relation:
+    """The rule for joins. It removes the outputs that would keep a join, too."""
+    has_outer = any(isinstance(node, tree.Join) and node.kind == "left" for node in walk.nodes(relation))
+    return _Pruner(joins=True).pruned(relation, None) if has_outer else relation
+
+
+class _Pruner:
+    def __init__(self, *, joins: bool) -> None:
+        self._joins = joins
+
+    def pruned(self, relation: Relation, needed: Needed) -> Relation:
+        yield_point()
+        match relation:
+            case tree.Scan():
+                return self._scan(relation, needed, None)
+            case tree.Filter(input=tree.Scan() as scan, condition=condition):
+                return replace(relation, input=self._scan(scan, needed, condition))
+            case tree.Project(outputs=outputs):
+                kept = _used(outputs, needed)
+                return self._over(replace(relation, outputs=kept), walk.references(kept))
+            case tree.ProjectSet(outputs=outputs):
+                return self._over(relation, walk.references(outputs))
+            case Apply(input=inner, column=column, subquery=subquery):
+                if needed is not None and column not in needed and is_repeatable(subquery):
+                    return self.pruned(inner, needed)
+                return self._over(self._subquery(relation), _with(needed, subquery))
+            case Parameter():
+                return self._over(self._subquery(relation), needed)
+            case tree.Join():
+                return self._join(relation, needed)
+            case tree.Aggregate(keys=keys, calls=calls):
+                kept_calls = _used(calls, needed) or calls[:1]
+                return self._over(replace(relation, calls=kept_calls), walk.references((keys, kept_calls)))
+            case tree.SetOperation():
+                return self._set_operation(relation, needed)
+            case tree.With(ctes=ctes, body=body):
+                whole = tuple(with_query(cte, lambda query: self.pruned(query, None)) for cte in ctes)
+                return replace(relation, ctes=whole, body=self.pruned(body, needed))
+        return self._passing(relation, needed)
+
+    def _passing(self, relation: Relation, needed: Needed) -> Relation:
+        """A node that passes its input's columns on."""
+        match relation:
+            case tree.Filter(condition=used) | tree.Sort(keys=used):
+                return self._over(relation, _with(needed, used))
+            case tree.Distinct(on=on):
+                return self._over(relation, _with(needed, on) if on else None)
+            case tree.Window(partition_by=partition_by, order_by=order_by, frame=frame, calls=calls):
+                return self._over(relation, _with(needed, (partition_by, order_by, frame, calls)))
+            case tree.LockRows(keys=keys):
+                return self._over(relation, None if needed is None else needed | {column for column, _ in keys})
+            case tree.Limit() | tree.AllowedRows():
+                return self._over(relation, needed)
+        return relation
+
+    def _over(self, relation: Any, needed: Needed) -> Relation:
+        return replace(relation, input=self.pruned(relation.input, needed))
+
+    def _scan(self, scan: tree.Scan, needed: Needed, condition: Expression | None) -> tree.Scan:
+        if needed is None or self._joins:
+            return scan
+        used = needed | walk.references(condition)
+        columns = tuple(pair for pair in scan.columns if pair[0] in used)
+        return replace(scan, columns=columns, passed=frozenset(column for column, _ in columns if column in needed))
+
+    def _subquery(self, relation: Apply | Parameter) -> Relation:
+        subquery = relation.subquery
+        own = set() if subquery.kind == "exists" else {output.column for output in subquery.query.outputs}
+        query = replace(subquery.query, root=self.pruned(subquery.query.root, own | walk.references(subquery.test)))
+        return replace(relation, subquery=replace(subquery, query=query))
+
+    def _join(self, join: tree.Join, needed: Needed) -> Relation:
+        if self._joins and needed is not None and join.kind == "left" and _adds_nothing(join, needed):
+            return self.pruned(join.left, needed)
+        of_right = walk.references(join.condition) if join.kind in ("semi", "anti") else _with(needed, join.condition)
+        right = self.pruned(join.right, of_right)
+        left = self.pruned(join.left, _with(needed, (join.condition, right if join.lateral else None)))
+        return replace(join, left=left, right=right)
+
+    def _set_operation(self, operation: tree.SetOperation, needed: Needed) -> Relation:
+        if needed is not None and operation.all and operation.op.lower() == "union":
+            kept = [column in needed for column in operation.columns]
+
+            def some(items: tuple[T, ...]) -> tuple[T, ...]:
+                return tuple(item for item, keep in zip(items, kept, strict=False) if keep)
+
+            operation = replace(
+                operation,
+                columns=some(operation.columns),
+                left_columns=some(operation.left_columns),
+                right_columns=some(operation.right_columns),
+                types=some(operation.types),
+            )
+        left = self.pruned(operation.left, set(operation.left_columns))
+        return replace(operation, left=left, right=self.pruned(operation.right, set(operation.right_columns)))
+
+
+def _with(needed: Needed, users: Any) -> Needed:
+    return None if needed is None else needed | walk.references(users)
+
+
+def _used(outputs: tuple[tuple[ColumnId, T], ...], needed: Needed) -> tuple[tuple[ColumnId, T], ...]:
+    if needed is None:
+        return outputs
+    return tuple(pair for pair in outputs if pair[0] in needed or walk.is_volatile(pair[1]))
+
+
+def _adds_nothing(join: tree.Join, needed: AbstractSet[ColumnId]) -> bool:
+    """Whether a left join gives each left row once, with no column that is needed."""
+    own = set(columns_of(join.right))
+    if not own.isdisjoint(needed) or not is_repeatable((join.right, join.condition)):
+        return False
+    return _is_unique(join.right, _equated(join.condition, own))
+
+
+def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
+    """The columns among `own` that have one value, as their indexes see it, for each row of the other side."""
+    found: set[ColumnId] = set()
+    for part in walk.conjuncts(condition):
+        comparison = as_comparison(part)
+        for strategy, side, value in () if comparison is None else (comparison, comparison.flipped()):
+            column = without_relabel(side)
+            if (
+                strategy != EQUAL
+                or not isinstance(column, tree.ColumnRef)
+                or not own.isdisjoint(walk.references(value))
+            ):
+                continue
+            if same_key(column.type, side.type) and same_key(side.type, value.type):
+                found.add(column.column)
+    return found
+
+
+def _is_unique(relation: Relation, fixed: set[ColumnId]) -> bool:
+    """Whether a relation has one row at most for given values of some columns."""
+    match relation:
+        case tree.Scan(table=table, columns=columns):
+            attnums = {attnum for column, attnum in columns if column in fixed and attnum > 0}
+            keys = (i for i in table.indexes if i.unique and i.predicate is None and i.state == "public")
+            return any(all(p.column_id in attnums and not p.sort_keys for p in index.columns) for index in keys)
+        case tree.Filter(input=inner, condition=condition):
+            return _is_unique(inner, fixed | _equated(condition, set(columns_of(inner))))
+        case tree.Project(input=inner, outputs=outputs):
+            return _is_unique(inner, {v.column for c, v in outputs if c in fixed and isinstance(v, tree.ColumnRef)})
+        case tree.Aggregate(keys=keys, sets=None):
+            return all(column in fixed for column, _ in keys)
+        case tree.Limit(limit=tree.Const(value=1), with_ties=False):
+            return True
+        case tree.AllowedRows(input=inner):
+            return _is_unique(inner, fixed)
+    return False

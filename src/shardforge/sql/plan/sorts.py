@@ -1,0 +1,138 @@
+"""ORDER BY and LIMIT: an index that gives the order, or a sort."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Final
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.estimate import UNKNOWN_ROWS
+from shardforge.sql.plan.logical import is_repeatable
+from shardforge.sql.plan.nodes import Node, Top
+from shardforge.sql.plan.paths.nearest import with_nearest
+from shardforge.sql.plan.paths.partitions import first_of_each
+from shardforge.sql.plan.postponing import postponed
+
+_WALK_BONUS: Final = 1.5
+"""A walk in order is taken though it is thought to cost so many times a sort: a sort reads all rows, however many."""
+_BUDGET_MIN: Final = 1000
+
+
+def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
+    """LIMIT and OFFSET."""
+    skipped, count = _count(limit.offset, 0.0), _count(limit.limit, math.inf)
+    inner = limit.input
+    ties: tuple[tree.SortKey, ...] = ()
+    # Which rows a LIMIT leaves must not depend on an order that is wanted above it: only its own sort is asked.
+    taken = Want(want.order, skipped + min(count, math.inf if want.order else want.rows))
+    top = None if limit.limit is None or limit.with_ties else (limit.limit, limit.offset)
+    if isinstance(inner, tree.Sort):
+        below = _sort(context, inner, taken, top) if limit.with_ties else plan_sort(context, inner, taken, top)
+        ties = inner.keys if limit.with_ties else ()
+    elif isinstance(inner, tree.Project) and isinstance(inner.input, tree.Sort) and top is not None:
+        below = steps.projected(_sort(context, inner.input, Want(rows=taken.rows), top), inner.outputs)
+    else:
+        below = replace(context.build(inner, Want(rows=taken.rows)), order=0)
+    return nodes.Limit(
+        columns=below.columns,
+        rows=max(min(below.rows - skipped, count), 1.0),
+        order=below.order,
+        startup=cost_of_first(below, skipped),
+        cost=cost_of_first(below, skipped + count),
+        input=below,
+        limit=limit.limit,
+        offset=limit.offset,
+        ties=ties,
+    )
+
+
+def _count(expression: Expression | None, absent: float) -> float:
+    if expression is None:
+        return absent
+    if isinstance(expression, tree.Const):
+        return absent if expression.value is None else max(float(expression.value), 0.0)
+    return UNKNOWN_ROWS
+
+
+def plan_sort(context: PlanContext, sort: tree.Sort, want: Want, top: Top | None = None) -> Node:
+    """ORDER BY. `top`: the LIMIT right above it."""
+    late = postponed(sort)
+    if late is None:
+        return _sort(context, sort, want, top)
+    early, outputs = late
+    return steps.projected(_sort(context, early, want, top), outputs)
+
+
+def _sort(context: PlanContext, sort: tree.Sort, above: Want, top: Top | None) -> Node:
+    want = Want(sort.keys, above.rows)
+    source = sort.input if top is None else first_of_each(sort, top)
+    below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
+    plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
+    if below.order:
+        plan = _better(context, steps.in_order(context.estimates, below, want), plan, want, top, source)
+    same = next((n for n, (a, b) in enumerate(zip(above.order, sort.keys, strict=False)) if a != b), None)
+    return replace(plan, order=min(len(above.order), len(sort.keys)) if same is None else same)
+
+
+def _sorted(context: PlanContext, below: Node, want: Want, top: Top | None) -> Node:
+    if top is not None:
+        below = with_nearest(below, want.order[0], top)
+    return steps.in_order(context.estimates, below, want, top)
+
+
+def _better(context: PlanContext, walking: Node, sorting: Node, want: Want, top: Top | None, source: object) -> Node:
+    """The plan that reads in order, the one that sorts, or a `Choice` of the two where estimates cannot tell."""
+    walk_cost = cost_of_first(walking, want.rows)
+    walks = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
+    first, above = walking if walks else sorting, _above_walk(walking)
+    if top is None or not above or "rival_plans" in context.off:
+        return first
+    is_safe = walking.cost <= sorting.cost * _WALK_BONUS or not any(map(_drops_rows, above))
+    if (walks and is_safe) or not is_repeatable(source) or walk.has(source, tree.CteScan):
+        return first
+    other = steps.with_columns(sorting if walks else walking, columns := _shared(walking, sorting))
+    return nodes.Choice(
+        columns=columns,
+        plans=(steps.with_columns(first, columns), other),
+        sorting=int(walks),
+        top=top,
+        budget=max(round(min(walk_cost, sorting.cost) * 2 / costs.FETCH), _BUDGET_MIN),
+        **steps.streaming(first),
+    )
+
+
+def _shared(one: Node, other: Node) -> tuple[tree.ColumnId, ...]:
+    return tuple(column for column in one.columns if column in other.columns)
+
+
+def _above_walk(node: Node) -> list[Node]:
+    """The joins, filters and groupings above the scan that gives a plan its order; none if no scan does.
+
+    A scan alone needs no rival plan, as it has rivals of its own.
+    """
+    above: list[Node] = []
+    while not isinstance(node, nodes.TableScan | nodes.Race | nodes.Branch):
+        if isinstance(node, nodes.Limit | nodes.Sort | nodes.Choice) or not nodes.children(node):
+            return []
+        if isinstance(node, nodes.NestedLoop) and steps.is_single(node.left):
+            node = node.right
+            continue
+        if not isinstance(node, nodes.Project | nodes.TieSort | nodes.Apply | nodes.Parameter | nodes.Materialize):
+            above.append(node)
+        node = nodes.children(node)[0]
+    return above
+
+
+def _drops_rows(node: Node) -> bool:
+    """Whether a walk may have to read any number of rows for one that a node above it gives."""
+    match node:
+        case nodes.IndexJoin(kind="inner", scan=scan, condition=condition):
+            return condition is not None or scan.condition is not None or not scan.access.index.primary
+        case nodes.IndexJoin(kind="left") | nodes.NestedLoop(kind="left") | nodes.Distinct() | nodes.Aggregate():
+            return False
+    return True

@@ -1,0 +1,92 @@
+"""All that a change of a table's rows takes: its constraints, indexes, foreign keys and partitions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
+from shardforge.sql.catalog.inheritance import InheritanceMap
+from shardforge.sql.catalog.partitioning import PartitionMap
+
+
+@dataclass(frozen=True, slots=True)
+class Referenced:
+    """A foreign key of a changed table, and the index of the other table that has the keys."""
+
+    key: ForeignKey
+    target: Table
+    index: Index
+    parts: ReferencedParts | None = None
+    """Where the target is partitioned."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReferencedParts:
+    """The partitions of a referenced table, by the values at `places` among the foreign key's columns."""
+
+    map: PartitionMap
+    places: tuple[int, ...]
+    partitions: dict[int, Referenced]
+
+
+@dataclass(frozen=True, slots=True)
+class Referencing:
+    """A foreign key of another table to a changed one.
+
+    `change` is how that table is changed by the key's actions, with its partitions. A key to a partitioned table is one
+    to each partition.
+    """
+
+    key: ForeignKey
+    change: TableChange
+    referenced: Referenced
+    """What the key refers to: the whole table of a partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class Membership:
+    """A partition, `name` in `map`, whose rows belong there by the values of `key`, expressions over attnums."""
+
+    map: PartitionMap
+    name: int
+    key: tuple[Expression, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Partitions:
+    """Where the rows of a partitioned table go, by the values of `key`, expressions over attnums.
+
+    Also where those of a table and its descendants are.
+    """
+
+    map: PartitionMap | InheritanceMap
+    key: tuple[Expression, ...]
+    changes: dict[int, TableChange]
+    """Of each partition, by its oid."""
+    attnums: dict[int, dict[int, int]]
+    """Of each partition's columns, by those of the table."""
+
+
+@dataclass(frozen=True, slots=True)
+class TableChange:
+    """What changing a table's rows takes, expressions over column ids `row` (attnum -> id)."""
+
+    table: Table
+    schema: str
+    row: dict[int, ColumnId]
+    generated: tuple[tuple[int, Expression], ...]
+    checks: tuple[tuple[str, Expression], ...]
+    index_expressions: dict[int, tuple[Expression | None, ...]]
+    index_predicates: dict[int, Expression]
+    references: tuple[Referenced, ...]
+    referencing: list[Referencing] = field(compare=False, repr=False)
+    """Filled after all tables of a cycle are known. Nothing that compares or walks a plan follows it."""
+    defaults: dict[int, Expression]
+    domains: tuple[tuple[int, Expression], ...]
+    """(attnum, its value as one of the domain) of each column that is of a domain."""
+    within: tuple[Membership, ...] = ()
+    """Of a partition, at each level."""
+    partitions: Partitions | None = None
+    secured: bool = False
+    """Whether policies hide some rows from who changes them."""

@@ -1,0 +1,57 @@
+"""Values from the keys of index entries, for the few types whose keys tell them exactly (`keys` has the format).
+
+A numeric's key has lost its scale, and a float's the sign of zero: rows must be fetched for such columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from shardforge.keys import KeyColumn
+
+_WORD: Final = 0
+_WORD_DESCENDING: Final = 1
+_FLAG: Final = 2
+_UUID: Final = 3
+_TEXT: Final = 4
+_WORDS: Final = frozenset((20, 21, 23, 1082, 1083, 1114, 1184))
+"""The integers, date, time and the timestamps."""
+_ASCENDING: Final = {16: _FLAG, 2950: _UUID, 25: _TEXT, 1043: _TEXT}
+_VALUE: Final = 2
+_BIAS: Final = 1 << 63
+
+
+def forms_of(columns: Sequence[KeyColumn]) -> list[int]:
+    """The form of each of the first columns of a key, up to one that cannot be read."""
+    forms: list[int] = []
+    for oid, descending, _ in columns:
+        if oid in _WORDS:
+            forms.append(_WORD_DESCENDING if descending else _WORD)
+        elif oid in _ASCENDING and not descending:
+            forms.append(_ASCENDING[oid])
+        else:
+            break
+    return forms
+
+
+def read_key(key: bytes, at: int, forms: list[int], values: list[Any]) -> None:
+    """Append the values of the columns that begin at an offset."""
+    for form in forms:
+        at += 1
+        if key[at - 1] != _VALUE:
+            values.append(None)
+        elif form <= _WORD_DESCENDING:
+            word = int.from_bytes(key[at : at + 8], "big")
+            values.append(word - _BIAS if form == _WORD else _BIAS - 1 - word)
+            at += 8
+        elif form == _TEXT:
+            end = key.index(b"\x00\x00", at)
+            values.append(key[at:end].replace(b"\x00\xff", b"\x00").decode())
+            at = end + 2
+        elif form == _UUID:
+            values.append(key[at : at + 16])
+            at += 16
+        else:
+            values.append(key[at] == 1)
+            at += 1
