@@ -76,7 +76,7 @@ class AtOnce:
         return rows
 
 
-def _decline() -> None:
+def _decline(run: Run) -> None:
     raise DeclinedError
 
 
