@@ -508,7 +508,14 @@ def hash_prefix(bucket: int, table_id: int, index_id: int) -> bytes:
 
 def colocated_prefix(shard_key: Sequence[Any], oids: Sequence[int], table_id: int, index_id: int) -> bytes:
     """Prefix of the keys of one shard-key value in a table (or an index that holds the shard key)."""
+    if len(shard_key) == 1 and type(shard_key[0]) is int:  # equal values of other types may have other keys
+        return _integer_prefix(shard_key[0], oids[0], table_id, index_id)
     return shard_key_prefix(shard_key, oids) + _pack_place(table_id, index_id)
+
+
+@lru_cache(maxsize=4096)
+def _integer_prefix(value: int, oid: int, table_id: int, index_id: int) -> bytes:
+    return shard_key_prefix((value,), (oid,)) + _pack_place(table_id, index_id)
 
 
 def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:

@@ -181,9 +181,9 @@ def receive_numeric(data: bytes) -> Decimal:
     if scale > SCALE_MAX:
         raise bad_binary('invalid scale in external "numeric" value')
     digits = struct.unpack_from(f"!{count}H", data, 8)
-    if any(digit > 9999 for digit in digits):
+    if digits and max(digits) > 9999:
         raise bad_binary('invalid digit in external "numeric" value')
-    number = "".join(f"{digit:04d}" for digit in digits) or "0"
+    number = ("%04d" * count) % digits or "0"
     value = Decimal(number).scaleb(4 * (weight - count + 1), context=EXACT)
     # Excess digits are cut, not rounded, as numeric_recv does.
     value = value.quantize(Decimal((0, (1,), -scale)), rounding="ROUND_DOWN", context=EXACT)
