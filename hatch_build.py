@@ -46,7 +46,7 @@ COMPILED: Final = {
     "sql.catalog": "following store tablelocks",
     "sql.execute": "access context row_reader rows scan_condition usage",
     "sql.execute.constraints": "basic",
-    "sql.execute.dml": "encoded rowwriter",
+    "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",
     "sql.functions": "context draws",
     "sql.remote": "catalog numbers paged_scan scope service session transaction",

@@ -135,6 +135,8 @@ class _Reference:
 
     async def _check_now(self, wanted: Wanted, run: Run) -> None:
         """Lock the rows that are referred to. Raises: 23503."""
+        if len(wanted) == 1 and self._locks_now(next(iter(wanted)), run):
+            return
         found: list[tuple[Values, bytes]] = Pile()
         for values in each(wanted):
             key = None if None in values else self._keys.of(self._to_target(values))
@@ -151,6 +153,12 @@ class _Reference:
                     await self._refuse(values, wanted[values], run)
                 else:
                     found.append((values, lock.value))
+
+    def _locks_now(self, values: Values, run: Run) -> bool:
+        """Lock the row with this primary key; False where that is not all there is to do."""
+        key = self._keys.of(self._to_target(values)) if self._keys.primary and None not in values else None
+        lock = None if key is None else run.transaction.lock_now(key, LockStrength.KEY_SHARE)
+        return lock is not None and lock.value is not None
 
     def _refers(self, data: bytes, values: Values) -> bool:
         """Whether a row still has these values. Nothing can change a row that a COPY keeps for a file."""

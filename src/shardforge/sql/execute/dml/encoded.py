@@ -9,7 +9,7 @@ from typing import Protocol
 
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.dml.rowwriter import NewKeys
+from shardforge.sql.execute.dml.rowwriter import RowWrites
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.txn.bulk.loaded import Source
@@ -63,7 +63,7 @@ class EncodedInsert:
         """Insert them. Raises: 23505, 23514 and others; `run.failed` is then the offset of the row."""
         target, keys = self._target, portion.keys
         values = self._values(portion, run)
-        new = NewKeys([] if self._numbered else list(keys))
+        new = RowWrites([] if self._numbered else list(keys))
         new.unique += [key for key, _ in portion.unique]
         for index in self._indexes:
             index.add_entries(values, keys, run, new)

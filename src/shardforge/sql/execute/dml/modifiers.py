@@ -58,6 +58,7 @@ class Modifier:
         self.operation = operation
         self.in_turn = target.has_before(operation)
         """Whether triggers fire before each row, so that rows are changed one after the other."""
+        self.has_statement_triggers = target.triggers is not None and target.triggers.of_statements
         self._policies, self._options = tests
         self._columns: Columns = None
 
@@ -185,7 +186,7 @@ class Updater(Modifier):
             fired = await target.before(UPDATE, change.old, change.new, run, self.assigned)
             if fired is None:
                 return None
-            change = change._replace(new=fired)
+            change = Changed(change.key, change.old, fired)
         if target.leaves_partition(change, run):
             check_untouched(change.key, run, "updated")
             if not self.may_move:
@@ -198,7 +199,7 @@ class Updater(Modifier):
                 return await self._move(target, change, run)
         [row] = await self._replacements([change], run)
         check_untouched(change.key, run, "updated")
-        await self._write([change._replace(new=row)], run)
+        await self._write([Changed(change.key, change.old, row)], run)
         return row
 
     async def _replacements(self, changes: Sequence[Changed], run: Run) -> list[Row]:
@@ -212,7 +213,7 @@ class Updater(Modifier):
 
     async def _write(self, changes: Sequence[Changed], run: Run) -> None:
         await self.target.update(changes, self.assigned, run)
-        if self.target.triggers is not None:
+        if self.target.triggers is not None and self.target.triggers.captures:
             old, new = (c.old or () for c in each(changes)), (c.new or () for c in each(changes))
             self.target.triggers.capture(UPDATE, run, old=old, new=new)
         if self._options is not None:

@@ -36,8 +36,8 @@ class Entry(NamedTuple):
     unique: bool
 
 
-class NewKeys:
-    """The writes of new rows and their entries, and those of their keys that no other row may have."""
+class RowWrites:
+    """The writes of some rows and their entries, and the keys among them that have to be locked."""
 
     def __init__(self, unique: list[bytes]) -> None:
         self.unique = unique
@@ -165,13 +165,21 @@ class IndexWriter:
             for term in dict.fromkeys(terms(value))
         ]
 
-    def add_entries(self, rows: Sequence[Row], keys: Sequence[bytes], ctx: Any, new: NewKeys) -> None:
+    def add_entries(self, rows: Sequence[Row], keys: Sequence[bytes], ctx: Any, new: RowWrites) -> None:
         """Add the entries of new rows, which have these keys."""
         for offset, row in enumerate(rows):
             for entry in self.entries(row, ctx):
                 new.writes.append((entry.key, keys[offset]))
                 if entry.unique:
                     new.unique.append(entry.key)
+
+    def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
+        """Add the deletions of the entries that stored rows may have."""
+        for row in rows:
+            for entry in self.old_entries(row, ctx):
+                gone.writes.append((entry.key, None))
+                if entry.unique:
+                    gone.unique.append(entry.key)
 
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""
@@ -239,9 +247,9 @@ class RowWriter:
         shard = picker([self.position[attnum] for attnum in space.shard_key])
         return lambda row: encode(pick(row), shard(row))
 
-    def new_keys(self, rows: Sequence[Row], keys: list[bytes], ctx: Any, *, numbered: bool) -> NewKeys:
+    def new_writes(self, rows: Sequence[Row], keys: list[bytes], ctx: Any, *, numbered: bool) -> RowWrites:
         """All that is stored for new rows. `numbered`: their keys are row numbers that nobody else has."""
-        new = NewKeys([] if numbered else keys.copy())
+        new = RowWrites([] if numbered else keys.copy())
         for index in self.indexes:
             index.add_entries(rows, keys, ctx, new)
         for offset, row in enumerate(rows):

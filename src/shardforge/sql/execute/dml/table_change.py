@@ -24,7 +24,7 @@ class TableOperator(Change):
     def __init__(self, columns: tuple[ColumnId, ...], modifiers: Sequence[Modifier]) -> None:
         super().__init__(columns)
         self.modifiers = modifiers
-        self._announced = [modifier for modifier in modifiers if modifier.target.triggers is not None]
+        self._announced = [modifier for modifier in modifiers if modifier.has_statement_triggers]
 
     async def change(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""

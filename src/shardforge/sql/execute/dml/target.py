@@ -19,7 +19,7 @@ from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
 from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
-from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter
+from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter, RowWrites
 from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
@@ -74,7 +74,7 @@ class Target:
         """
         run.exec.usage.of(self.table.id).inserted += len(rows)
         keys = list(map(self.writer.row_key, rows))
-        new = self.writer.new_keys(rows, keys, run, numbered=numbered)
+        new = self.writer.new_writes(rows, keys, run, numbered=numbered)
         await self.claim(new.unique, rows, run, numbered=numbered)
         for some in parts(new.writes):  # rows may have thousands of entries
             run.put_all(some)
@@ -180,7 +180,7 @@ class Target:
         """
         run.exec.usage.of(self.table.id).updated += len(changes)
         affected = self.affected(assigned)
-        attnums = affected.changed
+        attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
         moves = self._moves(attnums)
         touched = self._touched(attnums, moves=moves)
         if not moves and not touched:
@@ -194,6 +194,11 @@ class Target:
             await self._move(changes, touched, run)
         if self.is_followed:
             await self.follow(UPDATE, changes, run, affected)
+
+    def _replaced(self, change: Changed) -> frozenset[int]:
+        """The columns that may have other values than before. Triggers could change all, but seldom do."""
+        columns = zip(self.writer.attnums, change.old or (), change.new or (), strict=True)
+        return frozenset([attnum for attnum, old, new in columns if old is not new])
 
     def _overwrite(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that stay where they are, in the table and in every index."""
@@ -231,7 +236,8 @@ class Target:
                     removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
                     added += [(entry, new_key, new) for entry in after if entry not in stay]
             await run.changed()
-        await self._replace(removed, added, new_keys, renamed, run)
+        if removed or added:
+            await self._replace(removed, added, new_keys, renamed, run)
         for rows in portions(in_place):
             for key, new in rows:
                 run.put(key, self.writer.encode(new))
@@ -294,33 +300,21 @@ class Target:
         await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None), alone=False)
 
     async def _remove(self, changes: Sequence[Changed], run: Run) -> None:
-        writer = self.writer
         run.exec.usage.of(self.table.id).deleted += len(changes)
-        unique: list[bytes] = Pile()
-        plain: list[bytes] = Pile()
-        if writer.indexes:
-            for portion in portions(changes):
-                for change in portion:
-                    assert change.old is not None, "a deleted row was there"
-                    for index in writer.indexes:
-                        entries = index.old_entries(change.old, run)
-                        for entry in (
-                            await self._own_entries(entries, change.key, run) if index.shares_keys else entries
-                        ):
-                            (unique if entry.unique else plain).append(entry.key)
-                await run.changed()
-            await self.taken(unique, run)
         for portion in portions(changes):
-            for change in portion:
-                run.delete(change.key)
-            await run.changed()
-        for keys in portions(unique):
-            for key in keys:
-                run.delete(key)
-            await run.changed()
-        for keys in portions(plain):
-            for key in keys:
-                run.delete(key, blind=True)
+            gone, rows = RowWrites([]), [change.old or () for change in portion]
+            gone.writes += [(change.key, None) for change in portion]
+            for index in self.writer.indexes:
+                if not index.shares_keys:
+                    index.add_removals(rows, run, gone)
+                    continue
+                for change, row in zip(portion, rows, strict=True):  # it locks the unique ones
+                    own = await self._own_entries(index.old_entries(row, run), change.key, run)
+                    gone.writes += [(entry.key, None) for entry in own]
+            if gone.unique:
+                await self.taken(gone.unique, run)
+            for some in parts(gone.writes):
+                run.put_all(some)
             await run.changed()
 
     # ---- triggers and foreign keys -----------------------------------------------------------------
@@ -348,6 +342,8 @@ class Target:
     ) -> None:
         """Queue that work for rows that were written: row by row where triggers see the order, else for all at once."""
         triggers = self._after_triggers(operation, affected)
+        if not (triggers or self.keys.any or self.deferrable.any):
+            return
         incoming = [] if operation == INSERT else self.keys.affected(None if affected is None else affected.changed)
         rivals = self.deferrable.any and self.keys.any and len(changes) <= ORDERED_ROWS_MAX
         if len(changes) == 1 or not (triggers or rivals or any(one.child.fires for one in incoming)):
@@ -375,7 +371,7 @@ class Target:
         alone: bool,
     ) -> None:
         """Queue the work of some rows. Where `triggers` fire, it is one row. `alone`: see `DueChecks.add`."""
-        if triggers:
+        if triggers and triggers[0].name < FOREIGN_KEY_NAME:
             await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
         for one in incoming:
             one.lose(changes, run)

@@ -82,6 +82,10 @@ class Triggers:
         self._generated = [place for place, column in enumerate(columns) if column.generated is not None]
         self._old_tables = "".join(t.events for t in enabled if t.old_table)
         self._new_tables = "".join(t.events for t in enabled if t.new_table)
+        self.captures = bool(self._old_tables or self._new_tables)
+        """Whether a trigger reads transition tables."""
+        self.of_statements = not all(t.row for t in enabled)
+        """Whether a trigger fires for statements."""
 
     def firing(self, timing: str, operation: str, columns: Columns = None, *, row: bool = True) -> list[Trigger]:
         """The triggers of one moment, in their order."""
@@ -99,7 +103,7 @@ class Triggers:
         return Record([row[place] for place in self._places], self._types, self._names)
 
     def _event(self, operation: str, old: Row | None = None, new: Row | None = None) -> Event:
-        before, after = (None if row is None else self._record(row) for row in (old, new))
+        before, after = None if old is None else self._record(old), None if new is None else self._record(new)
         return Event(operation, self._table, self._schema, before, after)
 
     # ---- statements ------------------------------------------------------------------------------
@@ -179,7 +183,7 @@ class Triggers:
     async def _passed(self, trigger: Trigger, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
         """The row that one trigger passes on to the next; None when it skips the row."""
         routines, event = run.exec.session.routines, self._event(operation, old, new)
-        if not await routines.applies(trigger, event):
+        if trigger.condition is not None and not await routines.applies(trigger, event):
             return old if new is None else new
         if self._generated and operation == UPDATE and event.new is not None:
             fields = [None if place in self._generated else value for place, value in enumerate(event.new)]
