@@ -62,7 +62,8 @@ class Bench:
         self.settings = Settings()
         self.sequences = SequenceState(self.settings, Draws(), self)
         self.lock_owner = LockOwner(session_id)
-        self.workers = None
+        self.workers = self.renewer = None
+        self.statement_us = 0
         self.catalog = store.current(database)
         self.notices: list[str] = []
         self.in_block = self.in_body = self.restricted = False

@@ -21,6 +21,7 @@ MEMORY = replace(
     Config(),
     cluster=replace(Config().cluster, bind_address="127.0.0.1:0"),
     storage=replace(Config().storage, engine="memory"),
+    sql=replace(Config().sql, auto_analyze=False),  # plans would depend on when it comes
 )
 
 

@@ -276,6 +276,12 @@ class SqlConfig:
         'a size like "32MB", 1MB or more',
         "Uncommitted writes of a transaction beyond this size go to their shards before the commit.",
     )
+    auto_analyze: bool = key(
+        True,
+        values.flag,
+        "true or false",
+        "Whether the statistics of tables are sampled and renewed in the background. ANALYZE works in any case.",
+    )
     python_functions: bool = key(
         False,
         values.flag,

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from shardforge.config import Config
 from shardforge.ids import META_SHARD, Timestamp
@@ -25,14 +26,19 @@ from shardforge.sql.columnar.copy import ColumnarCopy
 from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, PlanCache
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.temporary import drop_left
+from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry import Telemetry
 from shardforge.txn.standby import StandbyStore
 from shardforge.txn.store import NeighboursOf, Store, store_of
+
+REPLAY_SECONDS: Final = 3.0
+"""Statistics stay as they are for so long after a failover, so that replayed statements get the plans that they had."""
 
 
 def _columnar(instance: Instance, workers: Workers, blocking: Blocking) -> ColumnarQueries:
@@ -50,11 +56,12 @@ class ServingTerm:
         self,
         store: Store | StandbyStore,
         instance: Instance,
-        work: Coroutine[Any, Any, None] | None,
+        work: Mapping[str, Coroutine[Any, Any, None]],
     ) -> None:
+        """`work`: what runs in the background, by name."""
         self.store = store
         self.instance = instance
-        self._work = None if work is None else asyncio.create_task(work, name="purge")
+        self._work = [asyncio.create_task(one, name=name) for name, one in work.items()]
 
     @property
     def standby(self) -> bool:
@@ -116,7 +123,9 @@ class ServingTerm:
         )
         if config.columns.enabled:
             instance.columnar = _columnar(instance, workers, blocking)
-        return cls(store, instance, catalog.purge_forever(clock))
+        instance.renewer = renewer = Renewer(store, catalog, clock, blocking, enabled=config.sql.auto_analyze)
+        renewal = renewer.run(partial(summarize, instance), instance.announce_statistics, REPLAY_SECONDS * claimed)
+        return cls(store, instance, {"purge": catalog.purge_forever(clock), "statistics": renewal})
 
     @classmethod
     async def stand_by(
@@ -147,7 +156,7 @@ class ServingTerm:
             standby_us=closed_us,
             next_process_id=FOLLOWER_PROCESS_IDS,
         )
-        return cls(store, instance, None)
+        return cls(store, instance, {})
 
     async def call_roll(self, answers: Awaitable[object]) -> None:
         """Wait for the claims of all nodes' sessions. Then drop the temporary tables that none has claimed."""
@@ -159,8 +168,8 @@ class ServingTerm:
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""
-        if self._work is not None:
-            self._work.cancel()
-            await asyncio.gather(self._work, return_exceptions=True)
+        for task in self._work:
+            task.cancel()
+        await asyncio.gather(*self._work, return_exceptions=True)
         await self.instance.end()
         await self.store.end()

@@ -63,7 +63,7 @@ SETTINGS = Settings(Balance(threshold=0.2, slack_bytes=500), moves_max=2)
 """Nodes may differ by so little that replicas move now and then."""
 
 
-def _config(*, asynchronous: bool, streaming: bool) -> Config:
+def _config(*, asynchronous: bool, streaming: bool, analyzing: bool) -> Config:
     config = Config()
     stream_size = 1 if streaming else config.sql.transaction_stream_size
     return replace(
@@ -84,7 +84,7 @@ def _config(*, asynchronous: bool, streaming: bool) -> Config:
             max_shard_load=SHARD_LOAD_MAX,
             merge_after_sec=0,
         ),
-        sql=replace(config.sql, transaction_stream_size=stream_size),
+        sql=replace(config.sql, transaction_stream_size=stream_size, auto_analyze=analyzing),
         columns=replace(config.columns, enabled=False),  # it works on threads
     )
 
@@ -101,10 +101,12 @@ class SimNode:
         asynchronous: bool = False,
         observers: int = 0,
         streaming: bool = False,
+        analyzing: bool = False,
     ) -> None:
         """Node `number` of `nodes`, the last `observers` of which never vote.
 
         `streaming`: every transaction is so large that its writes do not wait for its commit.
+        `analyzing`: statistics are renewed in the background.
         """
         self.id = NodeId(number)
         self.host: Host | None = None
@@ -115,7 +117,7 @@ class SimNode:
         """The cluster key on the node's disk."""
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
-        self._config = _config(asynchronous=asynchronous, streaming=streaming)
+        self._config = _config(asynchronous=asynchronous, streaming=streaming, analyzing=analyzing)
         self._everyone = {NodeId(n): f"node{n}" for n in range(1, nodes + 1)}
         self._observers = {NodeId(n) for n in range(nodes - observers + 1, nodes + 1)}
         voters = min(FACTOR, nodes - observers)

@@ -77,11 +77,13 @@ def simulate(
     asynchronous: bool = False,
     observers: int = 0,
     streaming: bool = False,
+    analyzing: bool = False,
     anywhere: bool = False,
 ) -> Report:
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
     Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
+    `analyzing`: statistics are renewed in the background.
     `anywhere`: clients are connected to all nodes, where the workload lets them.
     """
     loop = SimLoop()
@@ -93,7 +95,7 @@ def simulate(
     yielding.use(_scheduler(seed))
     try:
         loop.run_until_complete(
-            _Simulation(report, faults, asynchronous, observers, streaming, anywhere).run(minutes * 60)
+            _Simulation(report, faults, asynchronous, observers, streaming, analyzing, anywhere).run(minutes * 60)
         )
     except DatabaseError as error:
         report.violations.append(f"a node could not start: {error}")
@@ -156,6 +158,7 @@ class _Simulation:
         asynchronous: bool,
         observers: int,
         streaming: bool,
+        analyzing: bool,
         anywhere: bool,
     ) -> None:
         self._report = report
@@ -169,6 +172,7 @@ class _Simulation:
                 asynchronous=asynchronous,
                 observers=observers,
                 streaming=streaming,
+                analyzing=analyzing,
             )
             for n in range(1, report.nodes + 1)
         ]

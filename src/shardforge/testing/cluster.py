@@ -166,8 +166,11 @@ class Cluster:
 
 @contextmanager
 def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
-    """A new cluster of so many nodes, serving; stopped at the end. Raises DatabaseError, TimeoutError."""
-    made = Cluster(nodes, config or Config())
+    """A new cluster of so many nodes, serving; stopped at the end. Raises DatabaseError, TimeoutError.
+
+    Without a `config`, only ANALYZE makes statistics, so that no plan depends on timing.
+    """
+    made = Cluster(nodes, config or replace(Config(), sql=replace(Config().sql, auto_analyze=False)))
     try:
         made._do(_all(made, nodes))
         assert made.serving, "awaited"

@@ -180,7 +180,7 @@ class Table(msgspec.Struct, frozen=True):
     """Storage parameters, kept as given; only shard_key and sharding mean something here (see `sharding`)."""
     constraint_comments: dict[str, str] = {}
     row_estimate: float = -1.0
-    """Rows at the last ANALYZE; -1 when never counted."""
+    """Rows as ANALYZE of an older release has counted them, or -1. It counts until the table has statistics."""
     foreign_keys_off: bool = False
     """DISABLE TRIGGER ALL: changes of its rows check no foreign key and carry out no action."""
     query: View | None = None

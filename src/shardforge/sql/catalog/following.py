@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
+from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, TablePlace, TableStatistics, decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage import mvcc
 from shardforge.txn.followed import FollowedShard
@@ -23,6 +24,7 @@ from shardforge.txn.following import FollowerStore
 
 _START = codec.CATALOG_PREFIX
 _END = prefix_end(_START)
+_STATISTICS = STATISTICS_PREFIX, prefix_end(STATISTICS_PREFIX)
 
 
 def defaults_of(store: FollowerStore, user: str, database: str) -> dict[str, str]:
@@ -65,6 +67,7 @@ class FollowerCatalog(CatalogStore):
         """The entries of its shards up to which nothing is newer than `_as_of`; empty when something may be."""
         self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
         """Decoded descriptors by key, so that a change of one table does not decode all others again."""
+        self._decoded_statistics: dict[bytes, dict[TablePlace, TableStatistics]] = {}
         self.follow(store.timestamp)
         store.moved = self.follow
 
@@ -74,11 +77,17 @@ class FollowerCatalog(CatalogStore):
             known = self._decoded
             rows = _rows(self._store, _START, _END, timestamp)
             self._decoded = {row: known.get(row) or codec.decode_row(row) for row in rows}
+            self._read_statistics_at(timestamp)
             self.adopt([(KIND_OF[type(found)], database, found) for database, found in self._decoded.values()])
         self._as_of = timestamp
 
+    def _read_statistics_at(self, timestamp: Timestamp) -> None:
+        known, rows = self._decoded_statistics, _rows(self._store, *_STATISTICS, timestamp)
+        self._decoded_statistics = {row: known.get(row) or decode_statistics([row]) for row in rows}
+        self.statistics = {place: found for one in self._decoded_statistics.values() for place, found in one.items()}
+
     def _changed(self, timestamp: Timestamp) -> bool:
-        parts = list(_parts(self._store, _START, _END))
+        parts = [*_parts(self._store, _START, _END), *_parts(self._store, *_STATISTICS)]
         applied = [shard.applied for shard, _, _ in parts]
         if applied == self._seen:
             return False

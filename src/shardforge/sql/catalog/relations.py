@@ -19,6 +19,7 @@ from shardforge.sql.types.base import TypeSettings
 if TYPE_CHECKING:
     from shardforge.sql.catalog.codec import Position
     from shardforge.sql.catalog.large_objects import LargeObject
+    from shardforge.sql.catalog.privileges import Access
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
@@ -117,6 +118,16 @@ class TableMetrics(NamedTuple):
     dead: int
 
 
+class AnalysisMetrics(NamedTuple):
+    """The samples of one table. Counts are since the node began to serve; times are microseconds since 2000."""
+
+    mod_since_analyze: int
+    analyze_count: int
+    autoanalyze_count: int
+    last_analyze_time: int | None
+    last_autoanalyze_time: int | None
+
+
 class VirtualContext(Protocol):
     """The sources of the rows of catalog tables."""
 
@@ -126,6 +137,11 @@ class VirtualContext(Protocol):
     def settings(self) -> VirtualSettings: ...
     @property
     def search_path(self) -> Sequence[str]: ...
+    @property
+    def access(self) -> Access | None:
+        """The limits of the user; None: there are none."""
+        ...
+
     def activity(self) -> Iterable[Activity]: ...
     def progress(self) -> Iterable[tuple[int, Progress]]:
         """(pid, how far its statement is) of those that the user may watch."""
@@ -159,6 +175,10 @@ class VirtualContext(Protocol):
 
     def table_metrics(self, table: Table) -> TableMetrics:
         """The usage counters and the row counts of a table."""
+        ...
+
+    def analysis_metrics(self, table: Table) -> AnalysisMetrics:
+        """When a table was sampled, and how much it has changed since."""
         ...
 
     def index_scans(self, index: Index) -> tuple[int, int]:

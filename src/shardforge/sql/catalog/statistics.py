@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.keys import meta_key
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.storage.rows.rowcodec import RowCodec
 
 
 class ColumnStatistics(msgspec.Struct, frozen=True):
@@ -116,13 +117,18 @@ class DatabaseStatistics:
 
 
 TablePlace: TypeAlias = tuple[int, int]
-"""The oids of a database and of a table in it. Copies of a database have the same oids for their tables."""
+"""The oids of a database and of a table in it."""
 Renewals: TypeAlias = Mapping[TablePlace, TableStatistics | None]
 """New statistics of tables; None removes those of a table."""
 
 STATISTICS_PREFIX: Final = meta_key("statistics")
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(tuple[TablePlace, TableStatistics])
+
+
+def value_codec(type_oid: int) -> RowCodec:
+    """The codec of `common_values` and `histogram_values`."""
+    return RowCodec([((1, type_oid),)])
 
 
 def statistics_key(place: TablePlace) -> bytes:

@@ -324,6 +324,14 @@ class CatalogStore:
             raise QueryError(f'database "{database}" does not exist', "3D000")
         return found
 
+    def snapshot_of(self, database_id: int) -> CatalogSnapshot | None:
+        """The committed snapshot of the database with an oid."""
+        return self._current.get(database_id)
+
+    def estimated_rows(self, table: Table) -> float:
+        """The rows of a table of any database, by its committed statistics; -1: they are not known."""
+        return next((s.statistics.rows_of(table) for s in self._current.values() if s.table_by_id(table.id)), -1.0)
+
     def databases(self) -> list[Database]:
         """Every database."""
         return [snapshot.database for snapshot in self._current.values()]

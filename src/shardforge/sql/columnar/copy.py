@@ -132,10 +132,10 @@ class ColumnarCopy:
 
     def rows_of(self, table: Table) -> int:
         """How many rows a table has, by its copy or by its statistics; 0: nobody knows."""
-        copy, catalog = self.following.get(number_of(table)), self._catalog
+        copy = self.following.get(number_of(table))
         if copy is not None:
             return copy.rows
-        return int(max(0, *(catalog.current(one.name).statistics.rows_of(table) for one in catalog.databases())))
+        return int(max(0, self._catalog.estimated_rows(table)))
 
     def backlog(self, table: Table) -> int | None:
         """How many changes a query of the table has to fold in first; None: it cannot be read."""

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
 
     from shardforge.sql.bulk.workers import Workers
     from shardforge.sql.catalog.snapshot import StoredRelation
+    from shardforge.sql.statistics.renewal import Renewer
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in WORDS)
@@ -100,6 +101,10 @@ class DdlContext(Protocol):
         """The workers for bulk work."""
         ...
 
+    @property
+    def renewer(self) -> Renewer | None: ...
+    @property
+    def statement_us(self) -> int: ...
     @property
     def lock_owner(self) -> LockOwner: ...
     @property

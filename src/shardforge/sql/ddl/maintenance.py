@@ -7,6 +7,7 @@ Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.statistics import TableStatistics, encode_statistics, statistics_key
+from shardforge.sql.catalog.statistics import encode_statistics, statistics_key
 from shardforge.sql.catalog.store import put_locked
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -26,7 +27,7 @@ from shardforge.sql.ddl.privileges.statement_rights import maintainable
 from shardforge.sql.ddl.tables.alter_options import check_clusterable, cluster_on
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import column_named
-from shardforge.sql.statistics.analysis import Analysis, is_summarized
+from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.sampling import Sampler
 
 _WORKERS_MAX: Final = 1024
@@ -58,6 +59,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
     given = {option["defname"] for option in options if is_on(option)}
     _check_options(options, given)
     tables: list[Table] = []
+    columns: dict[int, Sequence[str]] = {}
     for item in node.get("rels", []):
         relation = item["VacuumRelation"]
         if isinstance(find(ddl, relation["relation"]), VirtualTable):
@@ -72,14 +74,16 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
                 raise QueryError(f'column "{name}" of relation "{table.name}" appears more than once', "42701")
             if column_named(table, name) is None:
                 raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
-        tables += with_partitions(ddl.catalog, table)
+        for one in with_partitions(ddl.catalog, table):
+            tables.append(one)
+            columns[one.id] = names
     if not node.get("rels"):
         tables = list(ddl.catalog.tables())
     for table in maintainable(ddl, tables, word):
         if "analyze" in given or not is_vacuum:
             locked = await _locked(ddl, table, word, skips="skip_locked" in given, named=bool(node.get("rels")))
             if locked is not None:
-                await _analyze(ddl, locked)
+                await _analyze(ddl, locked, columns.get(table.id, ()))
     return word
 
 
@@ -114,26 +118,35 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     return None
 
 
-async def _analyze(ddl: Ddl, locked: Table) -> None:
-    ddl.transaction.begin_statement()
-    found = await sampled_statistics(ddl, locked)
-    place = ddl.database_id, locked.id
+async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
+    """Store new statistics of a table. `names`: the columns that get new ones; none stands for all."""
+    transaction, renewer = ddl.transaction, ddl.ctx.renewer
+    transaction.begin_statement()
+    if renewer is None:
+        sample = await Sampler(transaction, locked).take()
+    else:
+        sample = await renewer.sample_for_analyze(transaction, ddl.database_id, locked)
+    analysis = Analysis(locked, sample)
+    add_computed_indexes(ddl, locked, analysis)
+    found, old = analysis.statistics, ddl.catalog.statistics_of(locked)
+    if names:
+        named = {column.id: found.columns[column.id] for column in locked.columns if column.name in names}
+        found = replace(found, columns=named if old is None else old.columns | named)
+    found = replace(found, analyzed_us=ddl.ctx.statement_us, autoanalyzed_us=0 if old is None else old.autoanalyzed_us)
     if found.rows != locked.row_estimate:
         await ddl.put(replace(locked, row_estimate=found.rows))
-    await put_locked(ddl.transaction, {statistics_key(place): encode_statistics(place, found)})
+    place = ddl.database_id, locked.id
+    await put_locked(transaction, {statistics_key(place): encode_statistics(place, found)})
     ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)
 
 
-async def sampled_statistics(ddl: Ddl, table: Table) -> TableStatistics:
-    """The statistics of a table as the statement's transaction sees it."""
-    analysis = Analysis(table, await Sampler(ddl.transaction, table).take())
-    found = analysis.of_columns()
-    with ddl.ctx.as_owner(table):
-        for index in filter(is_summarized, table.indexes):
-            found.indexes[index.id] = analysis.of_index(
-                index, lambda text: evaluator(ddl, table, expressions.bind(ddl, table, text))
-            )
-    return found
+def add_computed_indexes(ddl: Ddl, table: Table, analysis: Analysis) -> None:
+    """Add the indexes that have expressions or a predicate. Their functions run with the owner's rights."""
+    for index in analysis.computed_indexes:
+        texts = filter(None, [index.predicate, *(part.expression for part in index.columns)])
+        with ddl.ctx.as_owner(table):
+            functions = {text: evaluator(ddl, table, expressions.bind(ddl, table, text)) for text in texts}
+            analysis.add_index(index, functions)
 
 
 async def checkpoint(ddl: Ddl, node: Node) -> str:

@@ -44,7 +44,6 @@ class NearestRows(Operator):
         self._extent = EXTENTS[node.around.type]
         self._distance = compile_expression(node.distance, self.layout)
         self._space = IndexSpace(node.scan.table, node.index)
-        self._table_rows = max(node.scan.table.row_estimate, _ROWS_ASSUMED)
         bounds = (Bound(ColumnRef(column, oids.FLOAT8), True) for column in (_LOW, _HIGH))
         access = Access(node.index, low=next(bounds), high=next(bounds))
         self._strip = AccessReader(node.scan.table, access, {_LOW: 0, _HIGH: 1})
@@ -73,7 +72,8 @@ class NearestRows(Operator):
 
     async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
         """The distances of rows whose points are next to an edge. So many of them make both steps about as long."""
-        count = wanted + math.isqrt(int(self._table_rows * wanted))
+        rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
+        count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
         spans = [
             (span, reverse)
             for reverse in (False, True)

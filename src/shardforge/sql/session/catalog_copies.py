@@ -46,6 +46,17 @@ class Copies:
         """Return when nobody uses an older catalog any more."""
         await asyncio.gather(*[self.obeyed(node, self.tell(node, term, position)) for node in self._sessions])
 
+    async def suggest(self, term: int, position: int) -> None:
+        """As `announce`, where an older catalog gives the same answers: a silent node keeps its sessions."""
+
+        async def tell(node: NodeId) -> None:
+            try:
+                await self.tell(node, term, position)
+            except DatabaseError as error:
+                log.debug("node %d does not hear of new statistics: %s", node, error)
+
+        await asyncio.gather(*map(tell, self._sessions))
+
     async def obeyed(self, node: NodeId, call: Awaitable[None]) -> None:
         """Return when a node has answered a call, or has lost its sessions."""
         try:

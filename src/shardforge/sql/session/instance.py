@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.session.plan_cache.prepared import Prepared
     from shardforge.sql.session.plan_cache.templates import Form
+    from shardforge.sql.statistics.renewal import Renewer
     from shardforge.txn.following import FollowerStore
     from shardforge.txn.standby import StandbyStore
     from shardforge.txn.store import Store
@@ -134,6 +135,8 @@ class Instance:
     """The engine that answers large queries."""
     workers: Workers | None = None
     """The worker processes for bulk work."""
+    renewer: Renewer | None = None
+    """The background work on statistics."""
     copies: Copies = field(default_factory=Copies)
     """The copies of the catalog on other nodes."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
@@ -185,11 +188,18 @@ class Instance:
     def publish(self, changed: CatalogSnapshot) -> None:
         """Make a committed session's definitions everybody's, and tell nodes with copies of the catalog."""
         self.catalog.publish(changed)
+        if self.renewer is not None:
+            self.renewer.published(changed)
         if self.copies:
             work = self.copies.announce(self.catalog.term, self.catalog.position)
             task = asyncio.create_task(work, name="definitions")
             self.announcements.add(task)
             task.add_done_callback(self.announcements.discard)
+
+    def announce_statistics(self) -> None:
+        """Tell nodes with copies of the catalog that there are new statistics. Nobody waits for that."""
+        if self.copies:
+            self.spawn(self.copies.suggest(self.catalog.term, self.catalog.position))
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Do something that no session waits for."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -12,16 +12,13 @@ from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics,
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.statistics.columns import column_statistics, tokens_of
-from shardforge.sql.statistics.distinct import Series, distinct_values
+from shardforge.sql.statistics.distinct import END, Series, distinct_values
 from shardforge.sql.statistics.sampling import Sample
 
 TARGET: Final = 100
 """The most common values of a column, and parts of its histogram."""
 _TARGETS_MAX: Final = 3000
 """A table with many columns keeps fewer values of each, because every node has all statistics in memory."""
-
-Evaluator: TypeAlias = Callable[[str], Callable[[Row], Any]]
-"""Makes a function of a stored row from the text of an index's expression or predicate."""
 
 
 def is_summarized(index: Index) -> bool:
@@ -30,7 +27,10 @@ def is_summarized(index: Index) -> bool:
 
 
 class Analysis:
-    """The decoded rows of a sample: those of its blocks, then the row behind each block, then the table's ends."""
+    """The statistics from one sample. Indexes with expressions or a predicate are added by who can evaluate them.
+
+    Its rows are those of the blocks, then the row behind each block, then the table's ends.
+    """
 
     def __init__(self, table: Table, sample: Sample) -> None:
         self._table, self._sample = table, sample
@@ -47,9 +47,15 @@ class Analysis:
         self._types = {column.id: column.type_oid for column in table.columns if not column.dropped}
         self._tokens: dict[int, Sequence[Any]] = {}
         """The tokens of the columns that indexes have."""
+        self.statistics = TableStatistics(sample.rows, self._of_columns(), {}, table.storage_id)
+        self.computed_indexes: list[Index] = []
+        for index in filter(is_summarized, table.indexes):
+            if index.predicate is not None or any(part.expression is not None for part in index.columns):
+                self.computed_indexes.append(index)
+            else:
+                self.add_index(index, {})
 
-    def of_columns(self) -> TableStatistics:
-        """The table's statistics, without its indexes."""
+    def _of_columns(self) -> dict[int, ColumnStatistics]:
         indexed = {part.column_id for index in self._table.indexes for part in index.columns}
         columns: dict[int, ColumnStatistics] = {}
         for attnum, position in stored_positions(self._table).items():
@@ -59,13 +65,13 @@ class Analysis:
                 columns[attnum] = self._summary(self._types[attnum], values, tokens, None)
                 if attnum in indexed:
                     self._tokens[attnum] = tokens
-        return TableStatistics(self._sample.rows, columns, {}, self._table.storage_id)
+        return columns
 
-    def of_index(self, index: Index, evaluator: Evaluator) -> IndexStatistics:
-        """The statistics of an index, after `of_columns`. Raises: what its expressions raise."""
+    def add_index(self, index: Index, functions: Mapping[str, Callable[[Row], Any]]) -> None:
+        """Add an index, with a function of a row for the text of each of its expressions. Raises: what they raise."""
         held = None
         if index.predicate is not None:
-            holds = evaluator(index.predicate)
+            holds = functions[index.predicate]
             held = [bool(holds(row)) for row in each(self._rows)]
         columns: list[Sequence[Any]] = []
         expressions: dict[int, ColumnStatistics] = {}
@@ -73,7 +79,7 @@ class Analysis:
             if part.expression is None:
                 columns.append(self._tokens[part.column_id])
                 continue
-            evaluate = evaluator(part.expression)
+            evaluate = functions[part.expression]
             values = [evaluate(row) if held is None or held[at] else None for at, row in enumerate(each(self._rows))]
             columns.append(tokens_of(part.type_oid, values))
             expressions[place] = self._summary(part.type_oid, values, columns[-1], held)
@@ -87,7 +93,7 @@ class Analysis:
                 blocks = self._blocks(list(zip(*columns[:count], strict=True)), held)
                 found = distinct_values(blocks, independent=self._sample.independent)
             distinct.append(min(entries, max(distinct[-1], found, 1.0)))
-        return IndexStatistics(share, tuple(distinct[1:]), expressions)
+        self.statistics.indexes[index.id] = IndexStatistics(share, tuple(distinct[1:]), expressions)
 
     def _share(self, held: list[bool]) -> float:
         """The share of the rows that a partial index holds. If the sample has none, the table may have a few."""
@@ -111,7 +117,7 @@ class Analysis:
             Series(
                 tokens[start:end] if held is None else [tokens[at] for at in range(start, end) if held[at]],
                 block.weight,
-                tokens[following] if following is not None and (held is None or held[following]) else None,
+                END if following is None else tokens[following] if held is None or held[following] else None,
             )
             for block, (start, end), following in zip(self._sample.blocks, self._edges, self._following, strict=True)
         ]

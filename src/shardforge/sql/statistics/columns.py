@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/commands/analyze.c (compute_scalar_stats, ana
 from __future__ import annotations
 
 import math
+import struct
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import accumulate
@@ -13,10 +14,9 @@ from typing import Any, Final
 
 from shardforge import keys
 from shardforge.scheduler.yielding import each, parts, yield_point
-from shardforge.sql.catalog.statistics import ColumnStatistics
+from shardforge.sql.catalog.statistics import ColumnStatistics, value_codec
 from shardforge.sql.statistics.distinct import Series, distinct_values
 from shardforge.storage.rows import valuecodec
-from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storedtypes import kind_of
 
 VALUE_BYTES_MAX: Final = 256
@@ -29,11 +29,6 @@ _SELF_ORDERED: Final = frozenset(
     {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
 )
 """Python compares values of these kinds as their keys do, so only the chosen ones need a key."""
-
-
-def value_codec(type_oid: int) -> RowCodec:
-    """The codec of the values that statistics keep."""
-    return RowCodec([((1, type_oid),)])
 
 
 def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
@@ -99,7 +94,7 @@ def _is_short(token: Any) -> bool:
 def _width(type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any]) -> int:
     fixed = valuecodec.fixed(type_oid)
     if fixed is not None:
-        return len(value_codec(type_oid).encode((next(v for v in originals.values() if v is not None),))) - 3
+        return struct.calcsize(f"<{fixed.code}")
     tokens = [token for block in blocks for token in block.values if token is not None]
     encode = valuecodec.variable(type_oid).encode
     sizes = [len(encode(originals[token])) for token in each(tokens[:: 1 + len(tokens) // _MEASURED])]

@@ -16,8 +16,12 @@ from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
+_TAIL_WEIGHT: Final = 0.7
+"""The place between the two bounds with the least worst error over Zipf, power and log-normal distributions."""
 _TRUSTED: Final = 30
 """With so many values that were seen twice, the measured skew counts half."""
+
+END: Final = object()
 
 
 class Series(NamedTuple):
@@ -26,7 +30,7 @@ class Series(NamedTuple):
     values: Sequence[Hashable]
     weight: float
     following: Hashable = None
-    """The value behind the block."""
+    """The value behind the block: `END` where there is no row, None where it is NULL or does not count."""
 
 
 def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
@@ -36,9 +40,13 @@ def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
     population = 0.0
     for values, weight, following in blocks:
         seen.update(values)
-        ended = [value for value in values if value is not None] if independent else set(values) - {None, following}
+        known = [value for value in values if value is not None]
+        stretch = 1.0
+        if not independent and following is None and len(known) > 1:  # the last value takes the place of the next
+            following, stretch = known[-1], len(known) / (len(known) - 1)
+        ended = known if independent else set(known) - {following}
         counts.update(ended)
-        population += weight * len(ended)
+        population += weight * stretch * len(ended)
     seen.discard(None)
     return float(round(max(len(seen), _estimate(Counter(counts.values()), population))))
 
@@ -47,12 +55,12 @@ def _estimate(frequencies: Counter[int], population: float) -> float:
     """`frequencies`: how many values were seen once, twice and so on. `population`: the number of all occurrences."""
     seen, sampled = frequencies.total(), sum(times * values for times, values in frequencies.items())
     once, twice, thrice = frequencies[1], frequencies[2], frequencies[3]
-    if not once or sampled >= population:
+    if once < 2 or sampled >= population:
         return seen
     rest = population / sampled - 1
-    at_least = once * once / (2 * twice + once / rest)
+    at_least = once * (once - 1) / (2 * twice + once / rest)
     skewed = max(at_least, _unseen_in_tail(once, twice, thrice, rest))
-    trust = twice / (twice + _TRUSTED) / 2
+    trust = _TAIL_WEIGHT * twice / (twice + _TRUSTED)
     return min(population, seen + at_least * math.pow(skewed / at_least, trust))
 
 

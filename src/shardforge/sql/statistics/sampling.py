@@ -9,7 +9,8 @@ Source: Chen, Heuristic sampling: a method for predicting the performance of tre
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
 from itertools import pairwise
 from random import Random
@@ -22,8 +23,8 @@ from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.txn.coordinator import Transaction
 
 SAMPLE_ROWS: Final = 12_000
-WHOLE_MAX: Final = 30_000
-"""A table of so many rows is read whole, and its count is exact."""
+_WHOLE_FACTOR: Final = 2.5
+"""A table with up to so many times the rows of the sample is read whole, and its count is exact."""
 _VALUES_MAX: Final = 400_000
 """The sample of a table with many columns has fewer rows."""
 _BYTES_MAX: Final = 16 << 20
@@ -31,6 +32,7 @@ _BYTES_MAX: Final = 16 << 20
 _BLOCK: Final = 32
 """The most rows of a block. The mean is about three quarters of it."""
 _WIDTH_MIN: Final = 8
+_SPANS_AT_ONCE: Final = 32
 _RARE: Final = 8
 """A colocated table is searched again, four times as widely, if it has fewer than one in so many of the rows."""
 
@@ -71,26 +73,28 @@ class _Stretch(NamedTuple):
 class Sampler:
     """Takes one sample of a table."""
 
-    def __init__(self, transaction: Transaction, table: Table) -> None:
+    def __init__(self, transaction: Transaction, table: Table, rows: int = SAMPLE_ROWS) -> None:
         """Raises: 0A000 for a colocated table that cannot be read whole."""
         self._transaction = transaction
         self._space = IndexSpace(table, table.indexes[0])
         self._owns = self._space.owner()
         self._random = Random(table.id)
-        self._wanted = min(SAMPLE_ROWS, _VALUES_MAX // len(table.layouts[-1]))
+        self._wanted = min(rows, _VALUES_MAX // len(table.layouts[-1]))
+        self._whole_max = _WHOLE_FACTOR * rows
         self._block = _BLOCK
 
-    async def take(self, landmarks: Sequence[bytes] = ()) -> Sample:
-        """`landmarks`: keys that lie about evenly among the table's. They show where many rows are crowded."""
+    async def take(self, landmarks: Callable[[], Awaitable[list[bytes]]] | None = None) -> Sample:
+        """`landmarks` finds keys that lie about evenly among the table's. They show where many rows are crowded."""
         spans = self._space.whole()
         whole = await self._whole_spans(spans)
         if whole is not None:
             return whole
-        if len(spans) == 1:
-            start, end = spans[0]
-            spans = list(pairwise([start, *sorted({key for key in landmarks if start < key < end}), end]))
         width = max(_WIDTH_MIN, self._wanted * 2 // (3 * self._block))
         ends = await self._ends(spans)
+        if len(spans) == 1 and landmarks is not None:
+            start, end = spans[0]
+            cuts = sorted({key for key in await landmarks() if start < key < end})
+            spans = list(pairwise([start, *cuts[:: 1 + len(cuts) // width], end]))
         blocks = await self._bisected(spans, width)
         if self._owns is not None and _RARE * sum(len(block.rows) for block in blocks) < self._wanted:
             blocks = await self._bisected(spans, 4 * width)
@@ -111,11 +115,11 @@ class Sampler:
                     rows += self._own(chunk)
                     seen += len(chunk)
                     size += sum([len(value) for _, value in chunk])
-                    if done == 1 and (seen > WHOLE_MAX or size > 2 * _BYTES_MAX):
+                    if done == 1 and (seen > self._whole_max or size > 2 * _BYTES_MAX):
                         self._suit(size // seen)
                         return None
                     yield_point()
-            if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > WHOLE_MAX * done):
+            if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > self._whole_max * done):
                 break
         total = float(round(len(rows) * len(spans) / done))
         self._suit(size // max(1, seen))
@@ -167,7 +171,7 @@ class Sampler:
         lasts = await self._read([(stretch.start, stretch.end) for stretch in stretches], 1, reverse=True)
         plans: list[tuple[_Stretch, bool, Span]] = []
         for stretch, [(last, _)] in zip(stretches, lasts, strict=True):
-            first, end = stretch.head[0][0], last + b"\x00"
+            first, end = stretch.head[0][0], prefix_end(last)
             own = self._own_part(first, last)
             if own is None:
                 plans.append((stretch, True, (_middle(first, last), end)))
@@ -195,10 +199,15 @@ class Sampler:
 
     async def _read(self, spans: Sequence[Span], most: int, *, reverse: bool = False) -> list[list[Pair]]:
         """The first rows of each span, or its last ones."""
-        found: list[list[Pair]] = []
-        for start, end in spans:
-            async with aclosing(self._transaction.scan(start, end, reverse=reverse, limit=most)) as chunks:
-                found.append([pair async for chunk in chunks for pair in chunk])
+        found: list[list[Pair]] = [[] for _ in spans]
+        left = deque(enumerate(spans))
+        while left:
+            some = [left.popleft() for _ in range(min(len(left), _SPANS_AT_ONCE))]
+            heads = await self._transaction.spans_many([span for _, span in some], most, reverse=reverse)
+            for (at, _), head in zip(some, heads, strict=True):
+                found[at] += head.pairs[: most - len(found[at])]
+                if head.rest is not None and len(found[at]) < most:  # its rows are large
+                    left.append((at, head.rest))
             yield_point()
         return found
 

@@ -17,6 +17,7 @@ INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on 
 _MODULES = (
     "activity",
     "built_in",
+    "column_statistics",
     "constraints",
     "databases",
     "dependencies",

@@ -58,7 +58,6 @@ EMPTY: Final = frozenset(
         "pg_statio_sys_sequences",
         "pg_statio_sys_tables",
         "pg_statistic_ext_data",
-        "pg_stats",
         "pg_stats_ext",
         "pg_subscription",
         "pg_subscription_rel",

@@ -188,7 +188,7 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
                 relhassubclass=bool(relation.partitions) or has_children(relation),
                 relispopulated=relation.populated,
                 relhasrules=relation.query is not None or bool(relation.rules),
-                reltuples=relation.row_estimate,
+                reltuples=ctx.snapshot.statistics.rows_of(relation),
                 relhasindex=bool(indexes),
                 relnatts=len(live(relation)),
                 relchecks=len(relation.checks),
@@ -200,7 +200,7 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
                 relfilenode=0 if relation.partitioning else relation.storage_id,
             )
             for index in indexes:
-                yield _index_class(relation, index)
+                yield _index_class(ctx.snapshot, relation, index)
         elif isinstance(relation, View):
             yield _class(
                 **common,
@@ -229,7 +229,10 @@ def _view_options(view: View) -> Array | None:
     return Array(options) if options else None
 
 
-def _index_class(table: Table, index: Index) -> Record:
+def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
+    statistics = snapshot.statistics_of(table)
+    entries = None if statistics is None else statistics.indexes.get(index.id)
+    rows = max(snapshot.statistics.rows_of(table), 0.0)
     return _class(
         oid=index.id,
         relname=index.name,
@@ -241,7 +244,7 @@ def _index_class(table: Table, index: Index) -> Record:
         relhassubclass=bool(table.partitions),
         relpersistence=persistence(table),
         relnatts=len(index.columns) + len(index.include),
-        reltuples=max(table.row_estimate, 0.0),
+        reltuples=rows if entries is None else float(round(rows * entries.share)),
         reloptions=Array(index.options) if index.options else None,
     )
 

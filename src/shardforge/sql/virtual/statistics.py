@@ -56,6 +56,7 @@ def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
     """Scans, changes and rows of each table. Old versions are removed by themselves, without VACUUM."""
     for table in ctx.snapshot.tables():
         figures = ctx.table_metrics(table)
+        samples = ctx.analysis_metrics(table)
         used = [ctx.index_scans(index) for index in table.indexes]
         yield {
             "relid": table.id,
@@ -73,7 +74,11 @@ def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
             "n_dead_tup": figures.dead,
             "vacuum_count": 0,
             "autovacuum_count": 0,
-            "autoanalyze_count": 0,
+            "n_mod_since_analyze": samples.mod_since_analyze,
+            "last_analyze": samples.last_analyze_time,
+            "last_autoanalyze": samples.last_autoanalyze_time,
+            "analyze_count": samples.analyze_count,
+            "autoanalyze_count": samples.autoanalyze_count,
         }
 
 

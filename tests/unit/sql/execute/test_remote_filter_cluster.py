@@ -74,7 +74,7 @@ def far() -> Iterator[Cluster]:
     config = replace(
         Config(),
         sharding=replace(Config().sharding, initial_shard_count=1),
-        sql=replace(Config().sql, transaction_stream_size=STREAM_BYTES),
+        sql=replace(Config().sql, transaction_stream_size=STREAM_BYTES, auto_analyze=False),
         columns=replace(Config().columns, enabled=False),  # they would be asked for what takes many rows
     )
     with cluster(nodes=4, config=config) as made:

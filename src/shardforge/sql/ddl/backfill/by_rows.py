@@ -167,7 +167,8 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     table = replace(table, version=table.version + 1)
     writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
     shown = ddl.store.progress
-    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
+    rows = max(0, int(ddl.catalog.statistics.rows_of(table)))
+    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
     shown[ddl.ctx.session_id] = progress
     try:
         with ddl.ctx.as_owner(table):

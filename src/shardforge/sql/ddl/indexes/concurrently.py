@@ -93,7 +93,8 @@ async def complete(ddl: Ddl, which: IndexId) -> None:
     table, index = await _after_older_writers(ddl, which)
     if index.state == "delete_only":
         raise _dropped()
-    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, max(0, int(table.row_estimate)))
+    rows = max(0, int(ddl.catalog.statistics.rows_of(table)))
+    progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
     ddl.store.progress[ddl.ctx.session_id] = progress
     try:
         if not await fill_by_files(ddl, table, index, progress):

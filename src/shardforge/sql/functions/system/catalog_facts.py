@@ -120,6 +120,20 @@ for _source, _name in (
     _count(f"pg_stat_get_{_source}", _name)
 
 
+def _sampled(name: str, unknown: int | None) -> None:
+    def ask(context: EvalContext, oid: int) -> Any:
+        table = context.catalog.snapshot.table_by_id(oid)
+        return unknown if table is None else getattr(context.session.virtual_context().analysis_metrics(table), name)
+
+    implements(f"pg_stat_get_{name}", context=True, needs_leader=True)(ask)
+
+
+for _name in ("mod_since_analyze", "analyze_count", "autoanalyze_count"):
+    _sampled(_name, 0)
+for _name in ("last_analyze_time", "last_autoanalyze_time"):
+    _sampled(_name, None)
+
+
 def _rows(context: EvalContext, oid: int) -> tuple[int, int]:
     table: Any = context.catalog.snapshot.table_by_id(oid)
     found: tuple[int, int] = (
@@ -132,20 +146,15 @@ implements("pg_stat_get_live_tuples", context=True, needs_leader=True)(lambda co
 implements("pg_stat_get_dead_tuples", context=True, needs_leader=True)(lambda context, oid: _rows(context, oid)[1])
 implements(
     "pg_stat_get_tuples_hot_updated",
-    "pg_stat_get_mod_since_analyze",
     "pg_stat_get_ins_since_vacuum",
     "pg_stat_get_blocks_fetched",
     "pg_stat_get_blocks_hit",
     "pg_stat_get_vacuum_count",
     "pg_stat_get_autovacuum_count",
-    "pg_stat_get_analyze_count",
-    "pg_stat_get_autoanalyze_count",
     needs_leader=True,
 )(lambda oid: 0)
 implements(
     "pg_stat_get_last_vacuum_time",
     "pg_stat_get_last_autovacuum_time",
-    "pg_stat_get_last_analyze_time",
-    "pg_stat_get_last_autoanalyze_time",
     needs_leader=True,
 )(lambda oid: None)

@@ -17,6 +17,7 @@ from shardforge.sql.execute import ExecContext
 from shardforge.sql.session.settings.restricted import as_owner
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.statistics.renewal import Renewer
 from shardforge.txn.coordinator import Transaction
 
 ENDING_US: Final = 5_000_000
@@ -57,6 +58,16 @@ class SessionDdl:
     def workers(self) -> Workers | None:
         """The worker processes for bulk work."""
         return self.session.instance.workers
+
+    @property
+    def renewer(self) -> Renewer | None:
+        """The background work on statistics."""
+        return self.session.instance.renewer
+
+    @property
+    def statement_us(self) -> int:
+        """When the statement began, in microseconds since 1970."""
+        return self.session.statement_us
 
     @property
     def lock_owner(self) -> LockOwner:

@@ -11,8 +11,16 @@ from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.large_objects import LargeObject, tables_of
+from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.progress import Progress
-from shardforge.sql.catalog.relations import Activity, AdvisoryLock, DatabaseMetrics, RowLock, TableMetrics
+from shardforge.sql.catalog.relations import (
+    Activity,
+    AdvisoryLock,
+    AnalysisMetrics,
+    DatabaseMetrics,
+    RowLock,
+    TableMetrics,
+)
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -22,6 +30,7 @@ from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.statistics.changes import Tally
 from shardforge.sql.virtual.few_relations import FewRelations
 
 
@@ -65,6 +74,11 @@ class Introspection:
     def search_path(self) -> tuple[str, ...]:
         """Where names are looked up."""
         return self.session.search_path
+
+    @property
+    def access(self) -> Access | None:
+        """The limits of the user."""
+        return self.session.access
 
     @property
     def statement_us(self) -> int:
@@ -159,6 +173,17 @@ class Introspection:
             live,
             dead,
         )
+
+    def analysis_metrics(self, table: Table) -> AnalysisMetrics:
+        """When a table was sampled, and how much it has changed since."""
+        renewer, stored = self.session.instance.renewer, self.snapshot.statistics_of(table)
+        tally = Tally() if renewer is None else renewer.tally(table)
+        analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
+        asked, unasked = (
+            time - UNIX_EPOCH_TO_2000_US if time else None
+            for time in (analyzed_us, max(autoanalyzed_us, tally.autoanalyzed_us))
+        )
+        return AnalysisMetrics(tally.count - tally.sampled, tally.analyses, tally.autoanalyses, asked, unasked)
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """How often an index was used, and how many rows it found."""

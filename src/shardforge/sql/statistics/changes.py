@@ -1,0 +1,97 @@
+"""How many rows of each table were changed since the leader term began, counted from the keys of commits.
+
+Statements cannot do the counting: some run at gateways, some are rolled back, and a sample that is taken before their
+commit does not see their rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from shardforge.ids import INFINITY, Timestamp
+
+_PRIMARY: Final = (1).to_bytes(4)
+"""The number of the index that holds the rows, as keys have it."""
+_RANGE, _HASH, _COLOCATED = b"rhg"
+_LANDMARKS_MAX: Final = 256
+
+
+class Tally:
+    """The committed changes of one table's storage, and its samples."""
+
+    __slots__ = ("alarm", "analyses", "autoanalyses", "autoanalyzed_us", "count", "landmarks", "sampled", "stride")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sampled = 0
+        """The count when the last sample began."""
+        self.alarm: int = INFINITY
+        """The count that `ChangeCounts.on_alarm` is told of."""
+        self.landmarks: list[bytes] = []
+        """The key of one change in each `stride`. They show where rows are crowded that no file has yet."""
+        self.stride = 16
+        self.analyses = 0
+        self.autoanalyses = 0
+        self.autoanalyzed_us = 0
+        """When the background took its last sample, also one that it did not store."""
+
+    def mark(self, key: bytes) -> None:
+        """Keep a landmark."""
+        self.landmarks.append(key)
+        if len(self.landmarks) >= _LANDMARKS_MAX:
+            del self.landmarks[::2]
+            self.stride *= 2
+
+
+class ChangeCounts:
+    """A `CommitListener` with a tally for each table, by its number in keys."""
+
+    def __init__(self, on_alarm: Callable[[int], None]) -> None:
+        self.on_alarm = on_alarm
+        self.tallies: dict[int, Tally] = {}
+        self.colocated: dict[int, tuple[bytes, Callable[[bytes], bool]]] = {}
+        """For each colocated table: bytes that its keys contain, and the test that makes sure."""
+
+    def of(self, number: int) -> Tally:
+        """The tally of a table."""
+        found = self.tallies.get(number)
+        if found is None:
+            found = self.tallies[number] = Tally()
+        return found
+
+    def add_colocated(self, number: int, owns: Callable[[bytes], bool]) -> None:
+        """Count the keys of a colocated table. They have its number behind a shard key of any length."""
+        self.colocated[number] = number.to_bytes(4) + _PRIMARY, owns
+
+    def forget(self, number: int) -> None:
+        """A table's storage has gone."""
+        self.tallies.pop(number, None)
+        self.colocated.pop(number, None)
+
+    def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
+        """The keys are committed."""
+        for key in keys:
+            kind = key[0]
+            if kind == _RANGE and key[5:9] == _PRIMARY:
+                number = int.from_bytes(key[1:5])
+            elif kind == _HASH and key[7:11] == _PRIMARY:
+                number = int.from_bytes(key[3:7])
+            elif kind != _COLOCATED or not (number := self._colocated_number(key)):
+                continue
+            tally = self.tallies.get(number) or self.of(number)
+            tally.count = count = tally.count + 1
+            if not count % tally.stride:
+                tally.mark(key)
+            if count >= tally.alarm:
+                tally.alarm = INFINITY
+                self.on_alarm(number)
+
+    def _colocated_number(self, key: bytes) -> int:
+        for number, (place, owns) in self.colocated.items():
+            if place in key and owns(key):
+                return number
+        return 0
+
+    def doubt(self, timestamp: Timestamp) -> None:
+        """A commit whose outcome is unknown is not counted."""

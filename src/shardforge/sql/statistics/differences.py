@@ -1,0 +1,111 @@
+"""When a table needs a new sample, and whether that sample says anything new. PURE.
+
+New statistics make every statement of the database be planned again. So they are stored only if they could change a
+plan. The limits here lie above the noise of two samples of the same rows.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from typing import Final
+
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
+from shardforge.sql.statistics.analysis import is_summarized
+
+FEW_ROWS: Final = 50
+"""So many rows more or less change no plan. It is PostgreSQL's autovacuum_analyze_threshold too."""
+_CHANGED_SHARE: Final = 0.1
+_TINY: Final = 200
+"""The values of a table with fewer rows change no plan."""
+_FACTOR: Final = 2.0
+_SHARE_NOISE: Final = 0.01
+_SHIFT: Final = 0.15
+_OFF: Final = ("false", "off", "no", "f", "n", "0")
+
+
+def _options(table: Table) -> dict[str, str]:
+    return dict(option.split("=", 1) for option in table.options)
+
+
+def is_renewed(table: Table) -> bool:
+    """Whether the background samples a table. A partitioned one has no rows of its own."""
+    if table.temporary_session or table.partitioning is not None:
+        return False
+    return _options(table).get("autovacuum_enabled", "").lower() not in _OFF
+
+
+def changes_allowed(table: Table, rows: float) -> int:
+    """After how many changed rows a table is sampled again."""
+    options = _options(table)
+    least = float(options.get("autovacuum_analyze_threshold", FEW_ROWS))
+    return 1 + int(least + rows * float(options.get("autovacuum_analyze_scale_factor", _CHANGED_SHARE)))
+
+
+def covers(statistics: TableStatistics | None, table: Table) -> bool:
+    """Whether statistics describe exactly the storage, the columns and the indexes that a table has."""
+    if statistics is None or statistics.fitted(table) is not statistics:
+        return False
+    columns = sum(not column.dropped for column in table.columns)
+    return len(statistics.columns) == columns and all(
+        index.id in statistics.indexes for index in table.indexes if is_summarized(index)
+    )
+
+
+def have_same_parts(old: TableStatistics | None, new: TableStatistics) -> bool:
+    """Whether two statistics are about the same storage, columns and indexes."""
+    return old is not None and _parts(old) == _parts(new)
+
+
+def _parts(statistics: TableStatistics) -> tuple[object, ...]:
+    types = {attnum: column.type_oid for attnum, column in statistics.columns.items()}
+    return statistics.storage_id, types, set(statistics.indexes)
+
+
+def has_grown(before: float, now: float) -> bool:
+    """Whether a table has notably more rows."""
+    return now > before * (1 + _CHANGED_SHARE) + FEW_ROWS
+
+
+def has_drifted(old: TableStatistics, new: TableStatistics) -> bool:
+    """Whether two samples of the same columns and indexes could lead to different plans."""
+    if has_grown(old.rows, new.rows) or has_grown(new.rows, old.rows):
+        return True
+    if new.rows < _TINY:
+        return False
+    for oid, index in new.indexes.items():
+        known = old.indexes.get(oid)
+        if known is None or _shares_differ(known.share, index.share):
+            return True
+        if any(map(_counts_differ, known.distinct, index.distinct)):
+            return True
+        if any(_columns_differ(known.expressions.get(place), found) for place, found in index.expressions.items()):
+            return True
+    return any(_columns_differ(old.columns.get(attnum), found) for attnum, found in new.columns.items())
+
+
+def _counts_differ(old: float, new: float) -> bool:
+    return max(old, new) > _FACTOR * min(old, new)
+
+
+def _shares_differ(old: float, new: float) -> bool:
+    return abs(old - new) > _SHIFT or (abs(old - new) > _SHARE_NOISE and _counts_differ(old, new))
+
+
+def _columns_differ(old: ColumnStatistics | None, new: ColumnStatistics) -> bool:
+    if old is None or _shares_differ(old.null_share, new.null_share) or _counts_differ(old.distinct, new.distinct):
+        return True
+    before, now = (dict(zip(one.common_keys, one.common_shares, strict=True)) for one in (old, new))
+    if any(_shares_differ(before.get(key, 0.0), now.get(key, 0.0)) for key in before.keys() | now.keys()):
+        return True
+    return _has_shifted(old.histogram_keys, new.histogram_keys)
+
+
+def _has_shifted(old: tuple[bytes, ...], new: tuple[bytes, ...]) -> bool:
+    """Whether some bound has a notably different share of the values below it."""
+    if len(old) < 1 / _SHIFT or len(new) < 1 / _SHIFT:
+        return False
+    return any(
+        not bisect_left(old, key) / len(old) - _SHIFT <= at / len(new) <= bisect_right(old, key) / len(old) + _SHIFT
+        for at, key in enumerate(new)
+    )

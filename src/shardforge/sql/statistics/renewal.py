@@ -1,0 +1,370 @@
+"""Renews statistics in the background of the leading node.
+
+A table becomes a candidate when the leader term begins, when DDL changes it, and when enough of its rows have changed.
+Without candidates the renewer waits for an event.
+
+Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
+It works half of the time at most, and about a fiftieth for tables that change without growing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import INFINITY, META_SHARD
+from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import each, preemptible, yield_point
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics, encode_statistics, statistics_key
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.statistics.changes import ChangeCounts, Tally
+from shardforge.sql.statistics.differences import (
+    changes_allowed,
+    covers,
+    has_drifted,
+    has_grown,
+    have_same_parts,
+    is_renewed,
+)
+from shardforge.sql.statistics.landmarks import landmarks_in_files
+from shardforge.sql.statistics.sampling import Sample, Sampler
+from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
+from shardforge.txn.store import Store
+
+ROUND_SECONDS: Final = 0.25
+"""The time between two looks at the candidates. A table that nobody has written to for so long is at rest."""
+PATIENCE_SECONDS: Final = 10.0
+"""How long a sample waits for its table to come to rest, unless the table has doubled."""
+SAMPLES_APART_SECONDS: Final = 1.0
+DRIFT_SECONDS_MAX: Final = 60.0
+"""While values keep changing, the time between two publications doubles up to this."""
+_STEADY_PAUSE: Final = 50
+"""A table that has not grown is left alone for so many times as long as its sample took."""
+_PAUSE_SECONDS_MAX: Final = 600.0
+_CHECK_ROWS: Final = 600
+"""The size of the sample that tells whether an earlier leader term has left changes behind."""
+_CHECK_FACTOR: Final = 1.3
+_LOAD_ROWS: Final = 10_000
+_SPARE: Final = 1000
+
+log = logging.getLogger("shardforge.catalog")
+
+Summarize = Callable[[str, Table, Sample], Awaitable[TableStatistics]]
+"""Makes the statistics of a table, in the database of that name, from a sample."""
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The renewer's knowledge of one table's storage. Times are seconds of the monotonic clock."""
+
+    number: int
+    checked: bool
+    """Whether its tally has all changes since its statistics. An earlier leader term's tally is lost."""
+    sampled: Table | None = None
+    """The table as it was at the last sample."""
+    rows: float = 0.0
+    """The rows that the last sample found. It may not have been stored."""
+    seen: tuple[int, int] = (-1, -1)
+    """The count of changes and the table's version at the last look."""
+    due_since: float | None = None
+    sampled_at: float = -SAMPLES_APART_SECONDS
+    not_before: float = 0.0
+    churns: bool = False
+    """Whether the last sample came after very many changes, and found no more rows."""
+    failures: int = 0
+    offered: int = 0
+    """The count of changes when an ANALYZE began that is not committed yet."""
+
+
+class Renewer:
+    """The background work on statistics of one leader term."""
+
+    def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, blocking: Blocking, *, enabled: bool) -> None:
+        """`enabled`: whether it takes samples. In any case it counts changes and removes what has no table."""
+        self._store = store
+        self._catalog = catalog
+        self._clock = clock
+        self._blocking = blocking
+        self._enabled = enabled
+        self._changes = ChangeCounts(self._on_alarm)
+        self._watches: dict[TablePlace, _Watch] = {}
+        self._places: dict[int, TablePlace] = {}
+        """The watched tables, by their numbers in keys."""
+        self._candidates: dict[TablePlace, None] = {}
+        self._unstored: dict[TablePlace, TableStatistics | None] = {}
+        self._urgent = False
+        """Whether one of these must not wait: its table had no statistics, has grown, or has other indexes."""
+        self._stored_at = -DRIFT_SECONDS_MAX
+        self._drift_seconds = SAMPLES_APART_SECONDS
+        self._wanted = asyncio.Event()
+        self.resting = asyncio.Event()
+        """Set while there is nothing to do."""
+        store.coordinator.feeds.append(self._changes)
+
+    # ---- what sessions ask and tell --------------------------------------------------------------
+
+    def tally(self, table: Table) -> Tally:
+        """The changes and samples of a table."""
+        return self._changes.tallies.get(storage_number(table)) or Tally()
+
+    async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
+        """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
+        watch = self._watches.get((database_id, table.id))
+        if watch is not None:
+            watch.offered = self.tally(table).count
+        return await Sampler(transaction, table).take(partial(self._landmarks, table))
+
+    def published(self, changed: CatalogSnapshot) -> None:
+        """A session has committed definitions, or the results of ANALYZE."""
+        for change in changed.changes:
+            if change.kind == "relation":
+                self._follow((change.database_id, change.id))
+        for oid in changed.statistics.uncommitted:
+            place = changed.database.id, oid
+            self._unstored.pop(place, None)
+            self._follow(place)
+            if (watch := self._watches.get(place)) is not None:
+                tally = self._changes.of(watch.number)
+                tally.sampled, tally.analyses = watch.offered, tally.analyses + 1
+                watch.sampled, watch.checked = None, True
+        if (
+            len(self._changes.tallies) > 2 * len(self._places) + _SPARE
+        ):  # of tables that one transaction made and dropped
+            for number in self._changes.tallies.keys() - self._places.keys():
+                self._changes.forget(number)
+
+    def _follow(self, place: TablePlace) -> None:
+        """Watch a table as it is now, and let go of what belongs to a storage that has gone."""
+        table, watch = self._table(place), self._watches.get(place)
+        if watch is not None and (table is None or storage_number(table) != watch.number):
+            self._changes.forget(watch.number)
+            del self._watches[place], self._places[watch.number]
+            self._unstored.pop(place, None)
+            watch = None
+        stored = self._catalog.statistics.get(place)
+        if stored is not None and (table is None or table.storage_id != stored.storage_id):
+            self._unstored.setdefault(place, None)
+            self._wake()
+        if table is None:
+            return
+        if watch is None:
+            watch = self._watches[place] = _Watch(storage_number(table), self._known(place, table) is None)
+            self._places[watch.number] = place
+            self._count_colocated(table)
+        if self._enabled and is_renewed(table):
+            self._on_alarm(watch.number)
+
+    def _count_colocated(self, table: Table) -> None:
+        try:
+            owns = IndexSpace(table, table.indexes[0]).owner() if table.sharding.kind == "colocated" else None
+        except DatabaseError as error:
+            log.debug("the changes of table %d are not counted: %s", table.id, error)
+            return
+        if owns is not None:
+            self._changes.add_colocated(storage_number(table), owns)
+
+    def _on_alarm(self, number: int) -> None:
+        self._candidates[self._places[number]] = None
+        self._wake()
+
+    def _wake(self) -> None:
+        self.resting.clear()
+        self._wanted.set()
+
+    def _table(self, place: TablePlace) -> Table | None:
+        snapshot = self._catalog.snapshot_of(place[0])
+        return None if snapshot is None else snapshot.table_by_id(place[1])
+
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
+    # ---- rounds ----------------------------------------------------------------------------------
+
+    async def run(self, summarize: Summarize, announce: Callable[[], None], delay_seconds: float) -> None:
+        """Renew until cancelled, from a while on. `announce` tells other nodes of a publication."""
+        if META_SHARD in self._store.coordinator.frozen:
+            return  # nothing can be stored, and tables may only seem to be gone
+        await preemptible(self._follow_all())
+        if delay_seconds and self._wanted.is_set():
+            await self._clock.sleep(delay_seconds)
+        while True:
+            if not self._candidates and not self._unstored:
+                self._wanted.clear()
+                self.resting.set()
+                await self._wanted.wait()
+            await self._clock.sleep(ROUND_SECONDS)
+            await preemptible(self._round(summarize, announce))
+
+    async def _follow_all(self) -> None:
+        places = list(self._catalog.statistics)
+        for database in self._catalog.databases():
+            places += [(database.id, table.id) for table in self._catalog.current(database.name).tables()]
+        for place in each(places):
+            self._follow(place)
+
+    async def _round(self, summarize: Summarize, announce: Callable[[], None]) -> None:
+        owed, flushed = 0.0, self._now()
+        for place in sorted(self._candidates, key=self._catalog.statistics.__contains__):
+            yield_point()
+            began = self._now()
+            await self._consider(place, summarize)
+            owed += self._now() - began
+            if self._now() - flushed > SAMPLES_APART_SECONDS:
+                await self._flush(announce)
+                flushed = self._now()
+            if owed > ROUND_SECONDS:
+                await self._clock.sleep(owed)
+                owed = 0.0
+        await self._flush(announce)
+
+    async def _consider(self, place: TablePlace, summarize: Summarize) -> None:
+        """Sample a candidate, or leave it for a later round, or let it wait for its alarm."""
+        table = self._table(place)
+        if table is None or not is_renewed(table):
+            del self._candidates[place]
+            return
+        watch, now = self._watches[place], self._now()
+        tally, known = self._changes.of(watch.number), self._known(place, table)
+        rows = watch.rows if watch.sampled is not None or known is None else known.rows
+        allowed = 1 if known is None else changes_allowed(table, rows)
+        described = covers(known, table) or (watch.sampled is not None and watch.sampled.stored() == table.stored())
+        due = not described or tally.count - tally.sampled >= allowed
+        if not due and watch.checked:
+            del self._candidates[place]
+            tally.alarm, watch.due_since = tally.sampled + allowed, None
+            return
+        tally.alarm = INFINITY
+        # A pause that routine changes have earned does not hold for a new index, or for a load.
+        eager = not watch.failures and (not described or tally.count - tally.sampled > max(rows, _LOAD_ROWS))
+        if now < (watch.sampled_at + SAMPLES_APART_SECONDS if eager and not watch.churns else watch.not_before):
+            return
+        if due and self._is_busy(watch, table, tally, rows, now):
+            return
+        try:
+            if due or await self._has_other_rows(table, rows):
+                await self._renew(place, table, watch, summarize)
+            watch.checked, watch.failures = True, 0
+        except Exception as error:  # noqa: BLE001 - one table must not end the work on all others
+            self._failed(table, watch, error)
+
+    def _known(self, place: TablePlace, table: Table) -> TableStatistics | None:
+        """The newest statistics of a table's storage, stored or not."""
+        found = self._unstored.get(place) or self._catalog.statistics.get(place)
+        return found if found is not None and found.storage_id == table.storage_id else None
+
+    def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float) -> bool:
+        """Whether a load or a series of index builds is under way, whose end is worth waiting for."""
+        before, watch.seen = watch.seen, (tally.count, table.version)
+        if watch.due_since is None:
+            watch.due_since = now
+        if now - watch.due_since > PATIENCE_SECONDS:
+            return False
+        if any(progress.table == table.id for progress in self._catalog.progress.values()):
+            return True
+        return before != watch.seen and tally.count - tally.sampled <= rows
+
+    def _failed(self, table: Table, watch: _Watch, error: Exception) -> None:
+        watch.failures += 1
+        watch.not_before = self._now() + min(_PAUSE_SECONDS_MAX, 2.0 ** min(watch.failures, 16))
+        if not isinstance(error, DatabaseError):
+            log.error("table %d gets no statistics", table.id, exc_info=error)
+            return
+        log.debug("table %d gets no statistics for now: %s", table.id, error.sqlstate)  # a message may have values
+        if error.sqlstate == "0A000":
+            watch.sampled, watch.checked = table, True
+
+    # ---- samples ---------------------------------------------------------------------------------
+
+    async def _landmarks(self, table: Table) -> list[bytes]:
+        return [*await landmarks_in_files(self._store, self._blocking, table), *self.tally(table).landmarks]
+
+    async def _sampled(self, take: Callable[[Transaction], Awaitable[Sample]]) -> Sample:
+        transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+        return await followed_by(take(transaction), transaction.rollback)
+
+    async def _has_other_rows(self, table: Table, rows: float) -> bool:
+        """Whether a rough count speaks against the statistics."""
+        found = await self._sampled(lambda transaction: Sampler(transaction, table, _CHECK_ROWS).take())
+        return has_grown(rows * _CHECK_FACTOR, found.rows) or has_grown(found.rows * _CHECK_FACTOR, rows)
+
+    async def _renew(self, place: TablePlace, table: Table, watch: _Watch, summarize: Summarize) -> None:
+        tally, began, before = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(place)
+        count, analyses, landmarks = tally.count, tally.analyses, partial(self._landmarks, table)
+        sample = await self._sampled(lambda transaction: Sampler(transaction, table).take(landmarks))
+        snapshot = self._catalog.snapshot_of(place[0])
+        if snapshot is None:
+            return
+        old = snapshot.statistics_of(table)
+        # The planner's guess for a table without statistics is safer than "empty", which is soon wrong.
+        found = await summarize(snapshot.database.name, table, sample) if sample.rows or old is not None else None
+        if self._watches.get(place) is not watch or tally.analyses != analyses:
+            return  # its rows have gone meanwhile, or ANALYZE was faster
+        many = count - tally.sampled > max(sample.rows, _LOAD_ROWS)
+        watch.churns = many and not has_grown(0.0 if old is None else old.rows, sample.rows)
+        watch.sampled, watch.rows, watch.due_since, tally.sampled = table, sample.rows, None, count
+        watch.sampled_at = self._now()
+        watch.not_before = watch.sampled_at + SAMPLES_APART_SECONDS
+        if found is None:
+            if self._unstored.get(place) is not None:
+                del self._unstored[place]
+            return
+        tally.autoanalyses, tally.autoanalyzed_us = tally.autoanalyses + 1, self._clock.wall_us()
+        grown, complete = has_grown(0.0 if old is None else old.rows, found.rows), have_same_parts(before, found)
+        if old is None or not complete or has_drifted(old, found):
+            analyzed_us = 0 if before is None else before.analyzed_us
+            self._unstored[place] = replace(found, analyzed_us=analyzed_us, autoanalyzed_us=tally.autoanalyzed_us)
+            self._urgent |= grown or (not complete and has_grown(0.0, found.rows))
+        else:
+            self._unstored.pop(place, None)
+        if complete and not grown:
+            watch.not_before += min(_PAUSE_SECONDS_MAX, (self._now() - began) * _STEADY_PAUSE * len(self._candidates))
+
+    # ---- storing ---------------------------------------------------------------------------------
+
+    async def _flush(self, announce: Callable[[], None]) -> None:
+        """Store and publish the new statistics together, if one is urgent or the last time is long enough ago."""
+        waited = self._now() - self._stored_at
+        if not self._unstored or not (self._urgent or waited >= self._drift_seconds):
+            return
+        if not self._urgent:
+            calm = waited > 2 * self._drift_seconds + PATIENCE_SECONDS
+            self._drift_seconds = SAMPLES_APART_SECONDS if calm else min(DRIFT_SECONDS_MAX, 2 * self._drift_seconds)
+        self._urgent, self._stored_at = False, self._now()
+        try:
+            written = await transact(self._store.coordinator, self._write)
+        except DatabaseError as error:
+            log.debug("statistics are not stored for now: %s", error)
+            return
+        self._catalog.publish_statistics(written)
+        for place in written:
+            self._unstored.pop(place, None)
+            self._follow(place)  # DDL may have come during the commit
+        if any(found is not None for found in written.values()):
+            announce()
+
+    async def _write(self, transaction: Transaction) -> Renewals:
+        """Write the statistics whose rows no ANALYZE has locked."""
+        places = sorted(self._unstored)
+        locks = await transaction.lock(list(map(statistics_key, places)), LockStrength.UPDATE, WaitPolicy.SKIP)
+        written: dict[TablePlace, TableStatistics | None] = {}
+        for place, lock in zip(places, locks, strict=True):
+            yield_point()
+            if lock.granted and place in self._unstored:
+                found = written[place] = self._unstored[place]
+                if found is None:
+                    transaction.delete(lock.key)
+                else:
+                    transaction.put(lock.key, encode_statistics(place, found))
+        return written
