@@ -32,11 +32,16 @@ _SELF_ORDERED: Final = frozenset(
 
 
 def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
-    """Hashable stand-ins for values. They are equal and ordered as the values are, where the type has an order."""
+    """Hashable stand-ins for values. They are equal and ordered as the values are, where it has a histogram."""
     if kind_of(type_oid) in _SELF_ORDERED:
         return values
-    encode = _key_encoder(type_oid) if keys.can_be_key(type_oid) else value_codec(type_oid).encode
+    encode = _key_encoder(type_oid) if _has_histogram(type_oid) else value_codec(type_oid).encode
     return [None if value is None else encode((value,)) for part in parts(values) for value in part]
+
+
+def _has_histogram(type_oid: int) -> bool:
+    """Nobody asks for a range of documents, and their keys take long to make."""
+    return keys.can_be_key(type_oid) and kind_of(type_oid) not in ("jsonb", "tsvector", "hstore")
 
 
 def _key_encoder(type_oid: int) -> Callable[[Sequence[Any]], bytes]:
@@ -72,7 +77,7 @@ def column_statistics(
     for token in common:
         del others[token]
     yield_point()
-    bounds = _bounds(others, target)
+    bounds = _bounds(others, target) if _has_histogram(type_oid) else []
     key, stored = _key_encoder(type_oid), value_codec(type_oid).encode
     return ColumnStatistics(
         type_oid,

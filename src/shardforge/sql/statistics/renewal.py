@@ -4,7 +4,8 @@ A table becomes a candidate when the leader term begins, when DDL changes it, an
 Without candidates the renewer waits for an event.
 
 Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
-It works half of the time at most, and about a fiftieth for tables that change without growing.
+It works half of the time at most, and about a fiftieth for tables that change without growing. A table without
+statistics makes bad plans, so for such tables it works four fifths of the time.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ PATIENCE_SECONDS: Final = 10.0
 SAMPLES_APART_SECONDS: Final = 1.0
 DRIFT_SECONDS_MAX: Final = 60.0
 """While values keep changing, the time between two publications doubles up to this."""
+_FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
 """A table that has not grown is left alone for so many times as long as its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
@@ -220,7 +222,7 @@ class Renewer:
             yield_point()
             began = self._now()
             await self._consider(place, summarize)
-            owed += self._now() - began
+            owed += (self._now() - began) * (1.0 if place in self._catalog.statistics else _FIRST_PAUSE)
             if self._now() - flushed > SAMPLES_APART_SECONDS:
                 await self._flush(announce)
                 flushed = self._now()

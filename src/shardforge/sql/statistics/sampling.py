@@ -181,10 +181,11 @@ class Sampler:
         halves: list[_Stretch] = []
         for (stretch, divided, (start, end)), head in zip(plans, heads, strict=True):
             if divided:
-                left = stretch.head[: bisect_left(stretch.head, (start,))]
-                halves.append(_Stretch(stretch.start, start, stretch.weight, left, head[0]))
+                cut = head[0][0]  # `start` may begin with a whole key, whose row would then be in neither half
+                left = stretch.head[: bisect_left(stretch.head, (cut,))]
+                halves.append(_Stretch(stretch.start, cut, stretch.weight, left, head[0]))
             if head:
-                halves.append(_Stretch(start, end, stretch.weight, head, stretch.following))
+                halves.append(_Stretch(head[0][0], end, stretch.weight, head, stretch.following))
         return halves
 
     def _own_part(self, first: bytes, last: bytes) -> Span | None:

@@ -78,8 +78,7 @@ async def test_a_small_colocated_table_is_found_beside_a_large_one() -> None:
             await run(session, f"CREATE TABLE {name} ({columns}) WITH (shard_key = 'tenant')")
             await run(session, f"INSERT INTO {name} SELECT 't' || n % 4, n FROM generate_series(1, {rows}) n")
         found = await sampled(node, "small")
-        assert near(found.rows, 200, 1.2)
-        assert found.columns[1].distinct == 4
+        assert (found.rows, found.columns[1].distinct) == (200, 4)
 
 
 @pytest.mark.parametrize("exponent", [0.0, 0.5, 1.0, 1.3])
