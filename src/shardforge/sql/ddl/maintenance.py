@@ -133,8 +133,6 @@ async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
         named = {column.id: found.columns[column.id] for column in locked.columns if column.name in names}
         found = replace(found, columns=named if old is None else old.columns | named)
     found = replace(found, analyzed_us=ddl.ctx.statement_us, autoanalyzed_us=0 if old is None else old.autoanalyzed_us)
-    if found.rows != locked.row_estimate:
-        await ddl.put(replace(locked, row_estimate=found.rows))
     place = ddl.database_id, locked.id
     await put_locked(transaction, {statistics_key(place): encode_statistics(place, found)})
     ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)

@@ -179,7 +179,7 @@ class Sampler:
                 plans.append((stretch, False, (max(first, own[0]), min(end, own[1]))))
         heads = await self._read([span for _, _, span in plans], self._block + 1)
         halves: list[_Stretch] = []
-        for (stretch, divided, (start, end)), head in zip(plans, heads, strict=True):
+        for (stretch, divided, (_, end)), head in zip(plans, heads, strict=True):
             if divided:
                 cut = head[0][0]  # `start` may begin with a whole key, whose row would then be in neither half
                 left = stretch.head[: bisect_left(stretch.head, (cut,))]

@@ -125,10 +125,10 @@ def require_owner(access: Access, found: Descriptor) -> None:
 
 
 def _is_noted(old: Descriptor, new: Descriptor) -> bool:
-    """Whether all that changes is what a table knows of others, and how many rows it has."""
+    """Whether all that changes is what a table knows of others."""
     if not isinstance(old, Table) or not isinstance(new, Table):
         return False
-    noted = replace(new, version=old.version, referenced_by=old.referenced_by, row_estimate=old.row_estimate)
+    noted = replace(new, version=old.version, referenced_by=old.referenced_by)
     return noted == old
 
 
