@@ -28,6 +28,7 @@ from shardforge.sql.execute.dml.change import compile_change, table_change
 from shardforge.sql.execute.dml.merge import Merge
 from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.index_join import IndexJoin
+from shardforge.sql.execute.merge_append import MergeAppend
 from shardforge.sql.execute.nearest import NearestRows
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.ties import ByTies, Stretch
@@ -124,6 +125,8 @@ class Compiler:
                 return distinct.SetOperation(
                     node.columns, node.op, node.all, self.compile(node.left), self.compile(node.right), node.types
                 )
+            case nodes.Append(columns=columns, inputs=inputs, keys=keys) if keys:
+                return MergeAppend(columns, [self.compile(inner) for inner in inputs], keys)
             case nodes.Append(columns=columns, inputs=inputs):
                 return operators.Append(columns, [self.compile(inner) for inner in inputs])
         return self._joins_and_groups(node)

@@ -29,6 +29,7 @@ from shardforge.sql.plan.rules import Scope, apply_rules
 from shardforge.sql.plan.rules.subqueries import extract_from
 from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
+from shardforge.sql.plan.unions import merged_parts
 
 _RECURSIONS: Final = 10.0
 """The rows of a recursive query, or of a function in a select list, for each row that it begins with."""
@@ -100,6 +101,8 @@ class Builder:
                 return self._locked(relation, want)
             case tree.With():
                 return self._with(relation, want)
+            case tree.SetOperation() if (merged := merged_parts(context, relation, want)) is not None:
+                return merged
         return self._unordered(relation, want)
 
     def _asked(self, relation: Relation, want: Want, keys: tuple[tree.SortKey, ...]) -> Node:
@@ -220,7 +223,7 @@ class Builder:
         if appends:
             parts: list[Node] = []
             for part in (left, right):
-                if isinstance(part, nodes.Append):  # whose inputs have been looked at
+                if isinstance(part, nodes.Append) and not part.keys:  # whose inputs have been looked at
                     parts.extend(part.inputs)
                 elif not is_empty(part):
                     parts.append(part)

@@ -17,6 +17,7 @@ PATHS: Final = {
     "index_unions": "the arms of an OR are read from an index each",
     "index_only_scans": "columns are read from an index's entries, without the rows",
     "index_order": "an index gives the order, in place of a sort",
+    "merge_append": "the parts of a UNION ALL, and partitions, are read in order and merged",
     "rival_indexes": "a scan changes to another index that turns out to have few entries",
     "rival_plans": "a join under LIMIT changes between reading in order and sorting",
     "join_order": "joins are ordered by their costs, and not as they are written",

@@ -117,6 +117,8 @@ class _Explainer:
                 return f"Index{word} Join"
             case nodes.Aggregate(presorted=presorted) if presorted:
                 return "GroupAggregate"
+            case nodes.Append(keys=keys) if keys:
+                return "Merge Append"
             case nodes.TieSort():
                 return "Incremental Sort"
             case nodes.Aggregate(keys=keys):
@@ -183,7 +185,7 @@ class _Explainer:
             case nodes.NestedLoop(condition=condition) | nodes.IndexJoin(condition=condition):
                 if condition is not None:
                     yield f"Join Filter: {text.of(condition)}"
-            case nodes.Sort(keys=keys):
+            case nodes.Sort(keys=keys) | nodes.Append(keys=keys) if keys:
                 yield f"Sort Key: {self._sort_keys(keys)}"
             case nodes.TieSort(keys=keys, presorted=presorted):
                 yield f"Sort Key: {self._sort_keys(keys)}"

@@ -365,9 +365,10 @@ class Distinct(Node):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Append(Node):
-    """One input after the other, columns by position."""
+    """One input after the other, columns by position. With `keys`, inputs in that order are merged."""
 
     inputs: tuple[Node, ...]
+    keys: tuple[tree.SortKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

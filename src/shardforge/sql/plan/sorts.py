@@ -122,6 +122,8 @@ def _above_walk(node: Node) -> list[Node]:
         if isinstance(node, nodes.NestedLoop) and steps.is_single(node.left):
             node = node.right
             continue
+        if isinstance(node, nodes.Append):  # each of its inputs is such a scan, or is sorted
+            break
         if not isinstance(node, nodes.Project | nodes.TieSort | nodes.Apply | nodes.Parameter | nodes.Materialize):
             above.append(node)
         node = nodes.children(node)[0]

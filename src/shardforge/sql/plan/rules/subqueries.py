@@ -297,6 +297,8 @@ def _decorrelated(root: Relation, outputs: set[ColumnId], *, keep: bool) -> tupl
             return _decorrelated(inner, outputs, keep=False)
         case tree.Sort(input=inner):
             return _decorrelated(inner, outputs, keep=keep)
+        case tree.Limit(input=inner, limit=tree.Const(value=int() as count), offset=None) if count > 0 and not keep:
+            return _decorrelated(inner, outputs, keep=False)  # Django writes EXISTS (... LIMIT 1)
         case tree.Distinct(input=inner, on=()) if not keep:
             return _decorrelated(inner, outputs, keep=False)
         case tree.Project(input=inner) if not walk.is_volatile(root.outputs):

@@ -1,0 +1,57 @@
+"""The first rows of a UNION ALL, or of a table's partitions, by merging parts that each come in order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import Want
+from shardforge.sql.plan.logical import Relation, is_repeatable, substitute
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.partitions import is_empty
+
+
+def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> Node | None:
+    """The plan that gives the wanted order; None where no part has any of it, or all rows will be read."""
+    if not (want.order and want.few and _appends(union)) or "merge_append" in context.off or not is_repeatable(union):
+        return None
+    parts: list[Node] = []
+    has_order = False
+    for relation, columns in _parts(union, union.columns):
+        own: dict[ColumnId, Expression] = {
+            made: tree.ColumnRef(column, 0) for made, column in zip(union.columns, columns, strict=True)
+        }
+        wanted = Want(substitute(want.order, own), want.rows)
+        plan = context.build(relation, wanted)
+        if not is_empty(plan):
+            has_order = has_order or plan.order > 0
+            parts.append(steps.with_columns(steps.in_order(context.estimates, plan, wanted), columns))
+    if not has_order:
+        return None
+    rows = sum(part.rows for part in parts)
+    return nodes.Append(
+        columns=union.columns,
+        rows=rows,
+        order=len(want.order),
+        startup=sum(costs.cost_of_first(part, 1.0) for part in parts),
+        cost=sum(part.cost for part in parts) + costs.sorting(rows, len(parts)),
+        inputs=tuple(parts),
+        keys=want.order,
+    )
+
+
+def _appends(relation: Relation) -> bool:
+    return isinstance(relation, tree.SetOperation) and relation.all and relation.op.lower() == "union"
+
+
+def _parts(relation: Relation, columns: tuple[ColumnId, ...]) -> Iterator[tuple[Relation, tuple[ColumnId, ...]]]:
+    """The relations that are appended, each with its own names for these columns."""
+    if not _appends(relation):
+        yield relation, columns
+        return
+    for side, side_columns in ((relation.left, relation.left_columns), (relation.right, relation.right_columns)):
+        names = dict(zip(relation.columns, side_columns, strict=True))
+        yield from _parts(side, tuple(names[column] for column in columns))
