@@ -272,6 +272,7 @@ class Workers:
         self._cleaned = False
         self._idle: list[Worker] = []
         self._count = 0
+        self._warming = asyncio.Lock()
 
     @property
     def available(self) -> bool:
@@ -298,8 +299,9 @@ class Workers:
 
     async def warm(self) -> None:
         """Return when a worker has loaded its libraries, for a job that is to come."""
-        if self.available and not self._idle and not self._count:
-            await (await self.take()).close()
+        async with self._warming:
+            if self.available and not self._idle and not self._count:
+                await (await self.take()).close()
 
     def _started(self) -> Worker:
         return InPlace() if self.in_place else Process()

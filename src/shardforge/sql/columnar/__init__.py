@@ -1,14 +1,16 @@
 """This package answers large queries from a columnar copy of their tables, which it keeps in DuckDB.
 
     queries     the entry point, to which the executor hands a query
-    copy        the tables of the copy: built from rows when a large query first asks, then kept by the change feed
+    copy        the tables of the copy: filled in the background, then kept up by the change feed
+    filling     reads a table's rows into the copy, or compares them with what it has
+    keeper      copies large tables before anybody asks, and lets others rest or go
+    database    DuckDB's file, connections and threads
     translate   a bound query as DuckDB's SQL, or the reason why rows have to answer it
     scalars     expressions as DuckDB's SQL; `functions` lists the functions that mean the same in both
     answers     DuckDB's results as PostgreSQL's values
 
-A query begins with rows. When it has read more than `columns.rows_min` of them, it begins again with columns, if it can
-be translated.
+A query begins with rows, and `execute.large` decides when it begins again with columns.
 
 Invariants: both ways see one committed state, and give the same answer to the last digit. Nothing depends on the copy:
-if it is lost, it is rebuilt.
+if it is lost, it is rebuilt, and what a file holds is compared with the rows before it is read.
 """

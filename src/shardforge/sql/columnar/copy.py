@@ -66,7 +66,9 @@ class ColumnarCopy:
     ) -> None:
         """`spill`: where results wait that are large. When its disk is nearly full, there is no copy."""
         self.config = config
-        self.directory = directory
+        self.was_stored = directory is not None and directory.exists()
+        """Whether an earlier leader term has left a copy."""
+        self._directory = directory
         self.lacks_space = spill.lacks_space
         self.following: dict[int, TableCopy] = {}
         self.stored: dict[int, Stored] = {}
@@ -105,7 +107,7 @@ class ColumnarCopy:
         """The database. Raises NotCopiedError."""
         async with self._opening:
             if self._database is None:
-                self._database, self.stored = await Database.open(self._blocking, self.directory, self.config)
+                self._database, self.stored = await Database.open(self._blocking, self._directory, self.config)
             return self._database
 
     async def close(self, *, remove: bool = False) -> None:
@@ -136,6 +138,12 @@ class ColumnarCopy:
         if copy is not None:
             return copy.rows
         return int(max(0, self._catalog.estimated_rows(table)))
+
+    def may_have(self, table: Table) -> bool:
+        """Whether a table lies in the database, or may lie in a file that is not open yet."""
+        if self._database is None:
+            return self.was_stored
+        return number_of(table) in self.stored
 
     def backlog(self, table: Table) -> int | None:
         """How many changes a query of the table has to fold in first; None: it cannot be read."""
@@ -191,7 +199,7 @@ class ColumnarCopy:
         number, began = number_of(table), self.now()
         TableCopy(table, ())  # nothing is loaded for a table whose key cannot be in the copy
         by_worker = await is_for_worker(self._coordinator, self._workers, table)
-        if by_worker and self._database is None:
+        if by_worker:
             await asyncio.gather(self.open(), self._workers.warm())  # both load their libraries
         database = await self.open()
         stored = self.stored.get(number)

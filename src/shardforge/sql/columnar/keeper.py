@@ -53,7 +53,7 @@ class Keeper:
     async def run(self) -> None:
         """Work until cancelled."""
         copy, coordinator = self._copy, self._coordinator
-        if copy.directory is not None and copy.directory.exists():
+        if copy.was_stored:
             self._ahead = asyncio.create_task(self._resume(), name="columnar copy")
         before = folded = coordinator.answered
         surveyed, fold_at, was_quiet = -1, copy.now() + FOLD_SECONDS, False
@@ -116,7 +116,7 @@ class Keeper:
     # ---- copying ahead ---------------------------------------------------------------------------
 
     async def _resume(self) -> None:
-        """Take up what an earlier leader term has left, the largest table first."""
+        """Take up what an earlier leader term has left."""
         copy = self._copy
         try:
             await asyncio.gather(copy.open(), self._workers.warm())

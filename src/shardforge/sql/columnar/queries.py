@@ -123,11 +123,11 @@ class ColumnarQueries:
         missing = self._prepared(run)
         if any(task is None for _, task in missing):
             return 0.0
-        needed = 0.0
+        needed = _START if any(self.copy.backlog(table) is None for table, _ in missing) else 0.0
         for table, _ in missing:
             backlog = self.copy.backlog(table)
-            each = _ROW_COMPARED if number_of(table) in self.copy.stored else _ROW_COPIED
-            needed += _START + self.copy.rows_of(table) * each if backlog is None else backlog * _CHANGE_FOLDED
+            each = _ROW_COMPARED if self.copy.may_have(table) else _ROW_COPIED
+            needed += self.copy.rows_of(table) * each if backlog is None else backlog * _CHANGE_FOLDED
         return max(seconds if seconds > needed else 0.0, self.copy.config.wait_ms / 1000)
 
     async def wait(self, run: Run, seconds: float) -> None:

@@ -12,10 +12,8 @@ from typing import Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.execute.context import LargeQueries, ManyRowsError, Run
-from shardforge.sql.plan import nodes
+from shardforge.sql.plan import costs, nodes
 
-ROW_MICROSECONDS: Final = 1.0
-"""The least that a row costs which a query reads."""
 LOOK_ROWS: Final = 1000
 """A query whose tables are being copied looks after so many rows whether they are there."""
 SURE_FACTOR: Final = 4
@@ -41,11 +39,6 @@ class LargeQuery:
     def scans(self) -> list[tree.Scan]:
         """The query's scans of tables."""
         return [node for node in walk.nodes(self.query) if isinstance(node, tree.Scan)]
-
-    @property
-    def cost(self) -> float:
-        """The planner's estimate for rows, in microseconds."""
-        return getattr(self.root, "cost", 0.0)
 
     def was_large(self, run: Run) -> bool:
         """Whether it has gone to columns with these parameters lately."""
@@ -76,7 +69,7 @@ class LargeQuery:
 
     def patience(self, run: Run, large: LargeQueries) -> float:
         """How many seconds the query waits for tables that are not in the copy yet."""
-        return large.patience(run, self.cost / 1e6, self.root.rows * len(self.query.outputs))
+        return large.patience(run, self.root.cost / 1e6, self.root.rows * len(self.query.outputs))
 
     def explain(self, run: Run, large: LargeQueries) -> list[str]:
         """The lines of EXPLAIN about the columnar copy."""
@@ -85,9 +78,9 @@ class LargeQuery:
     def rows_max(self, large: LargeQueries) -> int:
         """How many rows the query reads before it goes to columns."""
         rows = large.rows_worth(self.scans)
-        if self.cost > rows * ROW_MICROSECONDS * SURE_FACTOR:
+        if self.root.cost > rows * costs.ROW * SURE_FACTOR:
             return rows // 2
-        return rows * SHORT_FACTOR if 0 < self.cost < rows * ROW_MICROSECONDS else rows
+        return rows * SHORT_FACTOR if self.root.cost < rows * costs.ROW else rows
 
 
 def _hash(run: Run) -> int:

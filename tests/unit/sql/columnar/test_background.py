@@ -101,7 +101,7 @@ def test_a_large_table_is_copied_unasked_and_rests_when_much_changes(monkeypatch
         await doing(*LOAD, "CREATE TABLE small AS SELECT 1 id")(node, session)
         await until(lambda: copy.following)
         await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
-        await until(lambda: not node.instance.store.coordinator.feeds)
+        await until(lambda: not copy.following)
         assert inserted == [ROWS]
         await columns_agree(node, session)
         assert inserted == [ROWS, 1500]

@@ -48,6 +48,11 @@ def on_node(test, *, config=CONFIG):
     run_on("uvloop", whole)
 
 
+def feeds_of(node):
+    """The open change feeds, each of which keeps old versions."""
+    return [one for one in node.instance.store.coordinator.feeds if isinstance(one, feed.Feed)]
+
+
 QUERIES = [
     "SELECT count(*), count(note), sum(amount), avg(amount), min(amount), max(at) FROM sale",
     "SELECT sum(pieces), avg(pieces), sum(id), avg(id), count(DISTINCT person) FROM sale",
@@ -61,7 +66,7 @@ QUERIES = [
     "SELECT name, town FROM person p WHERE EXISTS (SELECT FROM sale WHERE person = p.id AND tax = 0.08) ORDER BY p.id",
     "SELECT count(*) FROM sale WHERE person NOT IN (SELECT id FROM person WHERE name LIKE 'name 1%')",
     "SELECT note, key, born FROM sale JOIN person p ON person = p.id WHERE pieces = 7 ORDER BY sale.id",
-    "SELECT DISTINCT town, length(name) FROM person, sale WHERE sale.id < 3 ORDER BY 1, 2",
+    "SELECT DISTINCT town, length(name) FROM sale, person WHERE pieces = 3 ORDER BY 1, 2",
     "SELECT born - date '1949-12-31', p.id FROM sale JOIN person p ON person = p.id ORDER BY -sale.id LIMIT 3 OFFSET 2",
     "WITH t AS (SELECT person, sum(amount) s FROM sale GROUP BY 1) SELECT max(s), count(*) FROM t WHERE person > 7",
     "SELECT count(*) FROM sale WHERE at >= timestamptz '2020-01-01' + interval '90 days' AND note IN ('note 1', 'x')",
@@ -156,7 +161,7 @@ async def test_what_duckdb_does_otherwise_is_answered_by_rows(node, session):
         await run(session, query)
     assert node.telemetry.columnar_queries_total == 0
     assert set(node.telemetry.columnar_refused_for) >= {"function initcap", "a result without an order"}
-    assert ("Columnar: yes, after 100 rows",) in await run(session, "EXPLAIN SELECT count(*) FROM sale")
+    assert ("Columnar: yes, after 50 rows",) in await run(session, "EXPLAIN SELECT count(*) FROM sale")
 
 
 @given_by(on_node)
@@ -429,7 +434,7 @@ async def test_who_waited_for_a_copy_that_was_given_up_shares_the_next_one(node,
     await until(lambda: copy._running._value == copies.QUERIES_MAX - 2)
     may_fail.set()
     assert await first == await second == await run(session, count) == [(ROWS - 1,)]
-    assert len(node.instance.store.coordinator.feeds) == 1
+    assert len(feeds_of(node)) == 1
 
 
 @pytest.mark.parametrize("change", ["ADD COLUMN more jsonb", "ADD COLUMN more int[] DEFAULT '{1}'", "DROP COLUMN tax"])
@@ -459,9 +464,9 @@ async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, s
 def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(monkeypatch, change):
     async def test(node, session):
         await run(session, "SELECT count(id) FROM sale")
-        assert node.instance.store.coordinator.feeds
+        assert feeds_of(node)
         await run(session, change)
-        await until(lambda: not node.instance.store.coordinator.feeds and not node.instance.columnar.copy.stored)
+        await until(lambda: not feeds_of(node) and not node.instance.columnar.copy.stored)
 
     monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
