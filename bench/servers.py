@@ -77,6 +77,15 @@ class Running:
             except (FileNotFoundError, ProcessLookupError):
                 continue  # it ended just now
 
+    def restart(self, how: int) -> None:
+        """End the server by a signal, and start it again on its data. It must have no settings of its own."""
+        self.process.send_signal(how)
+        self.process.wait()
+        user = {} if self.name == "ShardForge" else {"cwd": self.folder, **_as_postgres()}
+        with (self.folder / "output").open("ab") as output:
+            self.process = subprocess.Popen(self.process.args, stdout=output, stderr=output, **user)
+        _wait_ready(self)
+
     def stop(self) -> None:
         """Stop the server and remove its folder."""
         self.process.terminate()

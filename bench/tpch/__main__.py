@@ -32,6 +32,9 @@ BLOCK = 1 << 20
 UPDATES_A_SECOND = 16
 """Of each writer."""
 
+WAITING = {"SHARDFORGE_COLUMNS_WAIT_MS": "50000"}
+"""The run that warms a query up waits until its tables are copied. `bench.first_report` measures first runs."""
+
 Rows = list[tuple[bytes | None, ...]]
 
 
@@ -152,7 +155,7 @@ def main() -> int:
         return 2
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run([generator(), "csv", "-s", str(options.scale), "--output-dir", folder], check=True)
-        servers = [start_postgres(), start_shardforge()]
+        servers = [start_postgres(), start_shardforge(settings=WAITING)]
         try:
             for server in servers:
                 print(f"{server.name}: loaded in {load(server, Path(folder)):.1f} s", flush=True)
