@@ -181,7 +181,7 @@ class Filter(Operator):
         self._source = source
         self._filter = filter_function(condition, source.layout)
         self.has_effects = has_effects(condition)
-        self._constant = constant_test(condition)
+        self._constant = constant_test(condition, source.layout)
         self.selective = source.selective
 
     def narrows(self, column: ColumnId) -> bool:

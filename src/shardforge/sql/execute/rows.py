@@ -12,6 +12,8 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
+from shardforge.sql.plan.comparisons import is_discreet
+from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.types.registry import sort_key
 
@@ -49,9 +51,19 @@ def _is_constant(part: Expression) -> bool:
     return all(isinstance(node, _CONSTANT) for node in walk.nodes(part)) and not may_wait(part)
 
 
-def constant_test(condition: Expression | None) -> Function | None:
+def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
+    """Whether it only compares columns of outer rows. A lazy column may hold an error, which waits for a row."""
+    columns = walk.references(part)
+    if not columns or not columns.isdisjoint(layout) or walk.has(part, LazyColumn):
+        return False
+    return is_discreet(part) and not may_wait(part)
+
+
+def constant_test(condition: Expression | None, layout: Layout) -> Function | None:
     """The part of a condition that is the same for all rows: one test may spare a whole scan. None: there is none."""
-    constant = walk.conjunction([part for part in walk.conjuncts(condition) if _is_constant(part)])
+    constant = walk.conjunction(
+        [part for part in walk.conjuncts(condition) if _is_constant(part) or _is_about_outer_row(part, layout)]
+    )
     return None if constant is None else compile_expression(constant, {})
 
 

@@ -39,7 +39,7 @@ class TableScanOperator(Operator):
         self.may_wait = may_wait(node.condition)
         """Whether its condition may have to wait for something."""
         self.has_effects = self.may_wait and has_effects(node.condition)
-        self._constant = constant_test(node.condition)
+        self._constant = constant_test(node.condition, self.layout)
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()

@@ -53,3 +53,16 @@ def test_the_first_rows_by_an_index_are_joined_alone(query: str) -> None:
         assert after - before < ROWS / 10
 
     scenario()
+
+
+def test_a_subquery_reads_nothing_for_an_outer_row_that_fails_its_condition() -> None:
+    @given_by(on_node)
+    async def scenario(session: Session) -> None:
+        counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
+        rival = "SELECT FROM author a WHERE post.at IS NULL AND a.name = post.place::text"
+        [[before]] = await run(session, counted)
+        assert len(await run(session, f"SELECT id, EXISTS ({rival} AND a.id > post.id) FROM post WHERE id < 4")) == 3
+        [[after]] = await run(session, counted)
+        assert after - before < ROWS / 10
+
+    scenario()
