@@ -39,7 +39,8 @@ def format_type(oid: int, typmod: int = -1) -> str:
     """The type as stored text spells it: those of extensions by their oids."""
     if oid in pgdata.EXTENSION_OIDS:
         element = type_by_oid(oid).element
-        return f"{STORED_EXTENSION}{element or oid}{'[]' if element else ''}"
+        dimensions = f"({typmod})" if typmod >= 0 else ""  # of these types only vector has a modifier
+        return f"{STORED_EXTENSION}{element or oid}{dimensions}{'[]' if element else ''}"
     return plain_format(oid, typmod)
 
 
