@@ -41,6 +41,9 @@ FIRST: Final = {
 METHODS: Final = {"ivfflat": 15890, "hnsw": 15891, "bloom": 15892}
 """Access methods of extensions."""
 FIRST_CLASS: Final = 16000
+L1_OPERATOR: Final = "15889\t<+>\tb\tf\tf\t15780\t15780\t701\t15889\t0\t15789"
+L1_CLASS: Final = "15891\tvector_l1_ops\t0\t10\t0\t15780\tf\t0\tvector"
+"""These two came with pgvector 0.7. They are added to 0.5.1, whose objects keep their oids."""
 _MEMBERS: Final = """
 SELECT d.objid FROM pg_depend d JOIN pg_extension e ON d.refobjid = e.oid AND d.refclassid = 'pg_extension'::regclass
 WHERE d.deptype = 'e' AND e.extname = %s AND d.classid IN (
@@ -115,6 +118,8 @@ def main() -> None:
                 for at in oids:
                     fields[at] = _numbered(fields[at], shown)
                 lines.append("\t".join(fields))
+            if table == "pg_operator":
+                lines.append(L1_OPERATOR)
             (HERE / f"extension_{table[3:]}.tsv").write_text("\n".join(lines) + "\n", "utf-8")
         _write_classes(connection, numbers)
         _write_accents(connection)
@@ -139,6 +144,7 @@ def _write_classes(connection: psycopg.Connection[Any], numbers: dict[int, int])
         for at in (6, 8):
             fields[at] = _numbered(fields[at], numbers)
         lines.append("\t".join(fields))
+    lines.append(f"{FIRST_CLASS + len(lines)}\t{L1_CLASS}")
     (HERE / "extension_opclass.tsv").write_text("\n".join(lines) + "\n", "utf-8")
 
 
