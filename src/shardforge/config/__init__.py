@@ -348,6 +348,23 @@ class ColumnsConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class VectorsConfig:
+    """The `hnsw` and `ivfflat` indexes."""
+
+    memory: int = key(
+        0,
+        values.size_or_none(MIB),
+        'a size like "2GB", 1MB or more, or 0',
+        "Memory for all vector indexes. Queries do without one that does not fit. 0: a quarter of the machine's.",
+    )
+
+    @property
+    def memory_bytes(self) -> int:
+        """`memory`, or what it stands for."""
+        return self.memory or memory_bytes() // 4
+
+
+@dataclass(frozen=True, slots=True)
 class SecurityConfig:
     """The settings that decide who may connect, and how."""
 
@@ -416,6 +433,7 @@ class Config:
     sharding: ShardingConfig = ShardingConfig()
     sql: SqlConfig = SqlConfig()
     columns: ColumnsConfig = ColumnsConfig()
+    vectors: VectorsConfig = VectorsConfig()
     security: SecurityConfig = SecurityConfig()
     monitoring: MonitoringConfig = MonitoringConfig()
 

@@ -32,6 +32,7 @@ from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, Plan
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.temporary import drop_left
 from shardforge.sql.statistics.renewal import Renewer
+from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry import Telemetry
 from shardforge.txn.standby import StandbyStore
@@ -123,6 +124,8 @@ class ServingTerm:
         )
         if config.columns.enabled:
             instance.columnar = _columnar(instance, workers, blocking)
+        saved = None if directory is None else directory / "vectors"
+        instance.vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
         instance.renewer = renewer = Renewer(store, catalog, clock, blocking, enabled=config.sql.auto_analyze)
         renewal = renewer.run(partial(summarize, instance), instance.announce_statistics, REPLAY_SECONDS * claimed)
         return cls(store, instance, {"purge": catalog.purge_forever(clock), "statistics": renewal})

@@ -69,6 +69,9 @@ DOORS = {
         "sql/bulk/tuples.py",
         "sql/types/contrib/vector.py",
         "sql/types/contrib/vector_math.py",
+        "sql/types/contrib/vector_metrics.py",
+        "sql/vectors/entries.py",
+        "sql/vectors/graph.py",
         "storage/rows/key_order.py",
         "storage/sst/pairs.py",
         "storage/rows/rowblocks.py",
@@ -108,6 +111,7 @@ DOORS = {
         "storage/sst/reader.py",
         "storage/rows/versions.py",
     },
+    "faiss": {"sql/vectors/graph.py"},
     "uvloop": {"adapters/datasync.py", "cli/serve.py"},
     "grpc": {
         "server/grpc/health.py",

@@ -30,7 +30,7 @@ TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
 
 
 NEAREST: Final = ("ivfflat", "hnsw")
-"""The methods of extension vector. Their indexes are declared, and have no entries."""
+"""The methods of extension vector. Their indexes store no entries: `sql.vectors` keeps them in memory."""
 
 
 class Index(msgspec.Struct, frozen=True):
@@ -58,7 +58,7 @@ class Index(msgspec.Struct, frozen=True):
     include: tuple[int, ...] = ()
     method: str = "btree"
     options: tuple[str, ...] = ()
-    """Storage parameters, kept as given (`fillfactor=70`); they change nothing here."""
+    """Storage parameters, kept as given (`fillfactor=70`); only those of vector indexes change anything here."""
     comment: str | None = None
     deferrable: bool = False
     initially_deferred: bool = False
@@ -83,6 +83,11 @@ class Index(msgspec.Struct, frozen=True):
         return any(p.type_oid in TERM_TYPES or p.operator_class == "gist_trgm_ops" for p in self.columns)
 
     @property
+    def needs_backfill(self) -> bool:
+        """Whether building it walks the table: to write entries, or to meet the errors of its expressions."""
+        return self.method not in NEAREST or self.predicate is not None or self.columns[0].expression is not None
+
+    @property
     def plain(self) -> bool:
         """Whether the entries of a row are made of its columns alone, and each row has its own."""
         computed = any(p.expression is not None or p.sort_keys for p in self.columns)
@@ -102,3 +107,13 @@ class Index(msgspec.Struct, frozen=True):
     def guarded(self) -> bool:
         """Whether its constraint is checked when all rows of a statement have been written."""
         return self.deferrable or bool(self.exclusion)
+
+
+_VECTOR_DEFAULTS: Final = {"m": 16, "ef_construction": 64, "lists": 100}
+"""pgvector's."""
+
+
+def vector_option(index: Index, name: str) -> int:
+    """An option of a vector index, or its default."""
+    given = dict(one.split("=", 1) for one in index.options)
+    return round(float(given.get(name, _VECTOR_DEFAULTS[name])))

@@ -24,6 +24,8 @@ def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
         if isinstance(node, _CHEAP) or _changes_each_time(node):
             return node
         return _kept(node)
+    if isinstance(node, nodes.NearestVectors) and node.indexed is not None:
+        return node  # its input gives other rows each time
     if isinstance(node, nodes.TableScan):
         return _scan(node, outer)
     if isinstance(node, nodes.Parameter):

@@ -101,6 +101,8 @@ class VectorScan(Node):
     index: Index
     condition: Expression | None
     distance: Expression
+    race: Race | None = None
+    """The race that `scan` begins, if it has rivals."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -512,8 +514,10 @@ def children(node: Any) -> tuple[Node, ...]:
             return (scan, *(rival.plan for rival in rivals))
         case Append(inputs=inputs) | Choice(plans=inputs):
             return inputs
-        case NearestScan(scan=scan) | VectorScan(scan=scan):
+        case NearestScan(scan=scan):
             return (scan,)
+        case VectorScan(scan=scan, race=race):
+            return (race or scan,)
         case With(ctes=ctes, body=body):
             plans = [plan for cte in ctes for plan in (cte.plan, cte.step) if plan is not None]
             return (*plans, body)

@@ -15,6 +15,7 @@ from shardforge.sql.plan.estimate import UNKNOWN_ROWS
 from shardforge.sql.plan.logical import is_repeatable
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.nearest import with_nearest
+from shardforge.sql.plan.paths.nearest_vectors import searches_first
 from shardforge.sql.plan.paths.partitions import first_of_each
 from shardforge.sql.plan.postponing import postponed
 
@@ -73,7 +74,11 @@ def _sort(context: PlanContext, sort: tree.Sort, above: Want, top: Top | None) -
     source = sort.input if top is None else first_of_each(sort, top)
     below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
     plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
-    if below.order:
+    if below.order and any(isinstance(node, nodes.VectorScan) for node in nodes.all_below(plan)):
+        # The plan that sorts its first table joins by look-ups, which suits the few rows that an index proposes.
+        proposed = _sorted(context, below, want, top)
+        plan = proposed if searches_first(proposed) else plan
+    elif below.order:
         plan = _better(context, steps.in_order(context.estimates, below, want), plan, want, top, source)
     same = next((n for n, (a, b) in enumerate(zip(above.order, sort.keys, strict=False)) if a != b), None)
     return replace(plan, order=min(len(above.order), len(sort.keys)) if same is None else same)

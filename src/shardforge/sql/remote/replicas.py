@@ -1,7 +1,8 @@
 """Queries that a client's node answers from its own replicas, instead of asking the leader for the rows.
 
 The leader is only asked which state of the replicas has all that clients were told of. So reads grow with the nodes.
-A query that turns out to be large goes to the leader all the same, as it has a columnar copy.
+A query that turns out to be large goes to the leader all the same, as it has a columnar copy. So does one that uses a
+vector index.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Any, Final, Protocol
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.execute.context import Run
+from shardforge.sql.plan import nodes
 from shardforge.sql.remote.scope import known_here
 from shardforge.sql.remote.transaction import LeaderNeededError
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -48,7 +50,8 @@ def only_reads(prepared: Prepared) -> bool:
         return False
     if executable.only_reads is None:
         query = executable.plan.query
-        executable.only_reads = query is not None and all(map(_reads, walk.nodes(query)))
+        indexed = any(isinstance(node, nodes.VectorScan) for node in nodes.all_below(executable.plan.root))
+        executable.only_reads = query is not None and not indexed and all(map(_reads, walk.nodes(query)))
     return executable.only_reads
 
 

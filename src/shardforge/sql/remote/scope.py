@@ -27,7 +27,15 @@ INSERTED_MAX: Final = 10
 
 _SEEDED: Final = frozenset({"setseed", "random"})
 """Functions that share the session's generator of random numbers, which the leading node has."""
-_NEVER: Final = (nodes.VirtualTableScan, nodes.With, nodes.CteScan, nodes.ProjectSet, tree.RowFact, tree.Subquery)
+_NEVER: Final = (
+    nodes.VirtualTableScan,
+    nodes.VectorScan,
+    nodes.With,
+    nodes.CteScan,
+    nodes.ProjectSet,
+    tree.RowFact,
+    tree.Subquery,
+)
 
 
 def runs_here(prepared: Prepared) -> bool:

@@ -23,6 +23,7 @@ from shardforge.sql.session.channels import Channels
 from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.process import Process
+from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.telemetry import Telemetry
 from shardforge.txn.locks import LockTable
 
@@ -133,6 +134,8 @@ class Instance:
     next_process_id: int = 1
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""
+    vectors: VectorIndexes | None = None
+    """The vector indexes, which only the leading node keeps."""
     workers: Workers | None = None
     """The worker processes for bulk work."""
     renewer: Renewer | None = None
@@ -190,6 +193,8 @@ class Instance:
         self.catalog.publish(changed)
         if self.renewer is not None:
             self.renewer.published(changed)
+        if self.vectors is not None:
+            self.vectors.catalog_changed()
         if self.copies:
             work = self.copies.announce(self.catalog.term, self.catalog.position)
             task = asyncio.create_task(work, name="definitions")
@@ -214,6 +219,8 @@ class Instance:
         await asyncio.gather(*left, return_exceptions=True)
         if self.columnar is not None:
             await self.columnar.close()
+        if self.vectors is not None:
+            await self.vectors.close()
         if self.workers is not None:
             self.workers.close()
 

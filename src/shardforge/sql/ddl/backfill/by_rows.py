@@ -171,8 +171,9 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
     shown[ddl.ctx.session_id] = progress
     try:
-        with ddl.ctx.as_owner(table):
-            await _write_entries(ddl, table, index, writer, progress)
+        if index.needs_backfill:
+            with ddl.ctx.as_owner(table):
+                await _write_entries(ddl, table, index, writer, progress)
     finally:
         shown.pop(ddl.ctx.session_id, None)
     await writer.finish()

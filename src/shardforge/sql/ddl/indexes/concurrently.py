@@ -97,7 +97,7 @@ async def complete(ddl: Ddl, which: IndexId) -> None:
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
     ddl.store.progress[ddl.ctx.session_id] = progress
     try:
-        if not await fill_by_files(ddl, table, index, progress):
+        if index.needs_backfill and not await fill_by_files(ddl, table, index, progress):
             with ddl.ctx.as_owner(table):
                 await _fill(ddl, table, index, progress)
     finally:

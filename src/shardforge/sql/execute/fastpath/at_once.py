@@ -26,7 +26,7 @@ READ_MAX: Final = 1000
 """It reads no more rows of tables than this."""
 LEFT_OUT: Final = 50
 """After a statement has found more rows, it is not tried so for that many times."""
-_READ_NO_TABLE: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan)
+_READ_NO_TABLE: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan, nodes.NearestVectors)
 
 
 class AtOnce:

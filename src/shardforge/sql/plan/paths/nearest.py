@@ -12,10 +12,11 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.geometry.extents import EXTENTS
-from shardforge.sql.plan import nodes
+from shardforge.sql.plan import nodes, steps
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.indexed import numbered, stored
 from shardforge.sql.plan.paths.indexes import readable
+from shardforge.sql.plan.paths.nearest_vectors import is_vector_distance, with_nearest_vectors
 from shardforge.sql.types import oids
 
 _SMALL: Final = 1000
@@ -45,7 +46,16 @@ def _below(node: Node, key: Expression, top: tuple[Expression | None, Expression
     if isinstance(node, nodes.Project):
         if not isinstance(key, tree.ColumnRef) or key.column not in node.columns:
             return node
-        return replace(node, input=_below(node.input, node.outputs[node.columns.index(key.column)], top))
+        output = node.outputs[node.columns.index(key.column)]
+        if is_vector_distance(output):
+            outputs = tuple(zip(node.columns, node.outputs, strict=True))
+            return steps.projected(with_nearest_vectors(node.input, output, top), outputs)
+        return replace(node, input=_below(node.input, output, top))
+    if isinstance(node, nodes.Append) and isinstance(key, tree.ColumnRef) and key.column in node.columns:
+        at = node.columns.index(key.column)
+        return replace(
+            node, inputs=tuple(_below(one, replace(key, column=one.columns[at]), top) for one in node.inputs)
+        )
     if not isinstance(node, nodes.TableScan) or not node.access.whole or 0 <= node.table.row_estimate < _SMALL:
         return node
     if not isinstance(key, tree.Call) or key.proc not in _distances():

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import arms_of
@@ -120,6 +121,8 @@ class _Reader:
     def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:
         """The columns that are used above the scan, or by these conditions."""
         passed = self.scan.passed
+        if any(index.method in NEAREST for index in self.scan.table.indexes):
+            conditions = self.conditions  # a VectorScan may take the scan's place, and checks them all
         needed = None if passed is None else passed | walk.references(tuple(conditions))
         return tuple(column for column, _ in self.scan.columns if needed is None or column in needed)
 

@@ -117,6 +117,8 @@ class Introspection:
             other = instance.sessions.get(pid)
             if other is not None and self._may_watch(other.user):
                 yield pid, progress
+        if instance.vectors is not None and self._may_watch(""):
+            yield from ((0, progress) for progress in instance.vectors.progress())  # no session builds them
 
     def _may_watch(self, user: str) -> bool:
         """Whether the user may see what another's sessions do."""

@@ -270,6 +270,8 @@ _TABLE = [
     Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
     Parameter("shardforge.as_of_system_time", "", _past),
+    Parameter("hnsw.ef_search", "40", _integer(1, 1000)),
+    Parameter("ivfflat.probes", "1", _integer(1, 32_768)),
     Parameter("plpgsql.check_asserts", "on", switch),
     Parameter("plpgsql.extra_errors", "none", _extra_checks),
     Parameter("plpgsql.extra_warnings", "none", _extra_checks),

@@ -31,6 +31,16 @@ def numbers_of(value: bytes) -> Any:
     return np.frombuffer(value, _FORM)
 
 
+def matrix_of(values: Iterable[bytes], dimensions: int) -> Any:
+    """Vectors of so many dimensions as the rows of an array."""
+    return np.frombuffer(b"".join(values), _FORM).reshape(-1, dimensions)
+
+
+def different_dimensions(left: bytes, right: bytes) -> QueryError:
+    """The error for two vectors that cannot be compared."""
+    return data_error(f"different vector dimensions {len(left) // 4} and {len(right) // 4}")
+
+
 def vector_of(numbers: Iterable[float] | Any) -> bytes:
     """The vector with these numbers. Raises: 22000, 54000."""
     with np.errstate(over="ignore"):

@@ -12,7 +12,14 @@ from typing import Any, Final
 import numpy as np
 
 from shardforge.errors import QueryError
-from shardforge.sql.types.contrib.vector import DIMENSIONS_MAX, data_error, numbers_of, order_of, vector_of
+from shardforge.sql.types.contrib.vector import (
+    DIMENSIONS_MAX,
+    data_error,
+    different_dimensions,
+    numbers_of,
+    order_of,
+    vector_of,
+)
 from shardforge.sql.types.oids import VECTOR
 from shardforge.sql.types.registry import apply_typmod
 from shardforge.sql.types.values import Array
@@ -21,7 +28,7 @@ from shardforge.sql.types.values import Array
 def _pair(left: bytes, right: bytes) -> tuple[Any, Any]:
     """Two vectors as NumPy arrays. Raises: 22000 when their dimensions differ."""
     if len(left) != len(right):
-        raise data_error(f"different vector dimensions {len(left) // 4} and {len(right) // 4}")
+        raise different_dimensions(left, right)
     return numbers_of(left), numbers_of(right)
 
 
@@ -64,7 +71,7 @@ def vector_spherical_distance(left: bytes, right: bytes) -> float:
 
 
 def l1_distance(left: bytes, right: bytes) -> float:
-    """The sum of the differences."""
+    """The sum of the differences: `<+>`."""
     a, b = _pair(left, right)
     return float(np.abs(a - b).sum())
 

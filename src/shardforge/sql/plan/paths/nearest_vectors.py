@@ -1,0 +1,287 @@
+"""`ORDER BY embedding <-> $1 LIMIT 10`: distances are computed by the batch, and a vector index proposes the rows.
+
+    Sort over Project over Filter over Seq Scan   ->   Sort over Project over NearestVectors over Filter over VectorScan
+
+NearestVectors stands above all that may drop rows, so it knows when enough have passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.nodes import Node, Top
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for
+from shardforge.sql.plan.paths.indexed import numbered, over_scan, stored
+from shardforge.sql.plan.paths.terms import Places
+from shardforge.sql.types import oids
+from shardforge.sql.types.contrib.vector_metrics import METRICS, metric_of_class
+
+_SEARCH_COST: Final = 1000.0
+"""Of a search and its rows, in the unit of `costs`."""
+_PASSED_ROWS: Final = 100.0
+"""About so many rows are left for the sort."""
+_DISTANCE: Final = tree.ColumnRef(nodes.DISTANCE, oids.FLOAT8)
+_SLOPES: Final = {
+    "float8lt": (-1, 1),
+    "float8le": (-1, 1),
+    "float8gt": (1, -1),
+    "float8ge": (1, -1),
+    "float8pl": (1, 1),
+    "float8mi": (1, -1),
+    "float8um": (-1,),
+}
+"""Whether a function's value rises or falls with each argument; true is above false."""
+
+
+def _function(expression: Any) -> str:
+    """The name of the built-in function that an expression calls, or ""."""
+    row = pgdata.proc_by_oid(expression.proc) if isinstance(expression, tree.Call) else None
+    return "" if row is None else row.proname
+
+
+def is_vector_distance(key: Expression) -> bool:
+    """Whether an expression is one of the distances of extension vector."""
+    return isinstance(key, tree.Call) and _function(key) in METRICS and key.args[0].type == oids.VECTOR
+
+
+def with_nearest_vectors(node: Node, distance: Expression, top: Top) -> Node:
+    """The rows of `node` that may be the first ones by a distance, with its columns in any order."""
+    assert isinstance(distance, tree.Call), "`is_vector_distance` has said so"
+    if walk.is_volatile(distance):
+        return node
+    for vector, around in (distance.args, distance.args[::-1]):
+        if not walk.references(vector).intersection(node.columns):
+            continue
+        if walk.references(around).isdisjoint(node.columns):
+            return _nearest(node, distance, vector, around, top)
+        if (
+            isinstance(node, nodes.Apply)
+            and node.test is None
+            and walk.references(around).union(node.outer).isdisjoint(node.input.columns)
+            and node.columns[-1] not in walk.references(vector)
+        ):
+            return _subquery_first(node, _nearest(node.input, distance, vector, around, top))
+    return node
+
+
+def searches_first(plan: Node) -> bool:
+    """Whether a plan sorts the rows of one search by a vector index."""
+    while isinstance(plan, nodes.Sort | nodes.Project):
+        plan = plan.input
+    return isinstance(plan, nodes.NearestVectors) and plan.indexed is not None
+
+
+def _subquery_first(apply: nodes.Apply, nearest: Node) -> Node:
+    """`ORDER BY embedding <-> (SELECT ...)`: the subquery runs before the rows that need its value."""
+    column = apply.columns[-1:]
+    value = replace(apply, columns=column, rows=1.0, input=nodes.ValuesScan(columns=(), rows=1.0, lists=((),)))
+    return nodes.NestedLoop(
+        columns=column + nearest.columns,
+        **steps.blocking(nearest, apply.plan.cost),
+        kind="inner",
+        left=value,
+        right=nearest,
+        condition=None,
+        lateral=column,
+    )
+
+
+def _nearest(node: Node, distance: tree.Call, vector: Expression, around: Expression, top: Top) -> Node:
+    if isinstance(node, nodes.TableScan) and node.access.point:
+        return node
+    if isinstance(node, nodes.Append):  # the first rows of all partitions are among the first of each
+        inputs = []
+        for one in node.inputs:
+            outputs = tuple(tree.ColumnRef(column, 0) for column in one.columns)
+            renaming = nodes.Project(columns=node.columns, rows=one.rows, input=one, outputs=outputs)
+            own = _over_input(renaming, distance)
+            assert isinstance(own, tree.Call), "only its columns have changed"
+            inputs.append(_nearest(one, own, _over_input(renaming, vector), around, top))
+        return replace(node, inputs=tuple(inputs))
+    if isinstance(node, nodes.Branch):
+        then, otherwise = (_nearest(side, distance, vector, around, top) for side in (node.then, node.otherwise))
+        return replace(node, then=then, otherwise=otherwise, **steps.streaming(then))
+    exact = nodes.NearestVectors(
+        columns=node.columns,
+        input=node,
+        metric=_function(distance),
+        vector=vector,
+        around=around,
+        top=top,
+        **steps.blocking(node, node.rows * costs.ROW, min(node.rows, _PASSED_ROWS)),
+    )
+    search = _IndexSearch(distance)
+    below = None if walk.is_volatile(node) else search.below(node, vector)
+    if below is None:
+        return exact
+    within = tuple(_bounds(search.conditions, distance, vector, around, node))
+    cost = min(exact.cost, _SEARCH_COST)
+    indexed = replace(exact, input=below, indexed=search.scan, within=within, startup=cost, cost=cost)
+    if search.guard is TRUE:
+        return indexed
+    return nodes.Branch(
+        columns=node.columns, guard=search.guard, then=indexed, otherwise=exact, **steps.streaming(indexed)
+    )
+
+
+class _IndexSearch:
+    """Looks for the scan that a vector comes from, through nodes that treat each of its rows alone."""
+
+    def __init__(self, distance: tree.Call) -> None:
+        self._distance = distance
+        self.conditions: list[Expression] = []
+        """What all rows on the way have passed."""
+        self.scan: nodes.VectorScan | None = None
+        self.guard: Expression = TRUE
+        """The condition under which the scan's index has all wanted rows."""
+
+    def below(self, node: Node, vector: Expression) -> Node | None:
+        """The node with a VectorScan in it; None: no index fits."""
+        name = "input"
+        match node:
+            case nodes.TableScan():
+                return self._scan(node, None, vector)
+            case nodes.Race(scan=scan):
+                return self._scan(scan, node, vector)
+            case nodes.IndexJoin(kind="inner", hashed=nodes.Hashed() as hashed) if (
+                node.rows * costs.FETCH > _SEARCH_COST and walk.references(vector) <= set(node.scan.columns)
+            ):
+                return self.below(_hash_join(node, hashed), vector)
+            case nodes.Materialize(input=inner):  # it would give the first proposal's rows again
+                return self.below(inner, vector)
+            case nodes.Sort(input=inner, top=None):  # the sort above needs no order from it
+                return self.below(inner, vector)
+            case nodes.Filter(condition=condition):
+                self.conditions += walk.conjuncts(condition)
+            case nodes.Project():
+                vector = _over_input(node, vector)
+            case nodes.HashJoin() | nodes.NestedLoop() | nodes.IndexJoin() if node.kind != "full":
+                name = "left" if walk.references(vector) <= set(node.left.columns) else "right"
+                if name == "right" and (
+                    node.kind != "inner" or isinstance(node, nodes.IndexJoin) or getattr(node, "lateral", ())
+                ):
+                    return None
+            case nodes.Apply() | nodes.Parameter():
+                pass
+            case _:
+                return None
+        found = self.below(getattr(node, name), vector)
+        changes: dict[str, Any] = {name: found}
+        return None if found is None else replace(node, **changes)
+
+    def _scan(self, scan: nodes.TableScan, race: nodes.Race | None, vector: Expression) -> Node | None:
+        conditions = [*scan.access.conditions, *walk.conjuncts(scan.condition)]
+        if scan.access.point or not walk.references(vector) <= set(scan.columns):
+            return None
+        columns = tuple(zip(scan.columns, scan.attnums, strict=True))
+        wanted, metric = numbered(columns, vector), METRICS[_function(self._distance)]
+        known = [*conditions, tree.NullTest(vector, negated=True)]  # no index has the other rows
+        fitting = [
+            (index, guard)
+            for index in scan.table.indexes
+            if index.method in NEAREST
+            and index.state == "public"
+            and metric_of_class(index.columns[0].operator_class) is metric
+            and _is_over(scan, index, wanted)
+            and (guard := _guard(scan, index, known)) is not FALSE
+        ]
+        if not fitting:
+            return None
+        # A partial index has fewer rows to skip.
+        index, self.guard = min(fitting, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
+        self.conditions += conditions
+        self.scan = nodes.VectorScan(
+            columns=scan.columns,
+            rows=scan.rows,
+            cost=min(scan.cost, _SEARCH_COST),
+            scan=scan,
+            race=race,
+            index=index,
+            condition=walk.conjunction(conditions),
+            distance=self._distance,
+        )
+        return self.scan
+
+
+def _hash_join(join: nodes.IndexJoin, hashed: nodes.Hashed) -> nodes.HashJoin:
+    """The same join without look-ups, so that a vector index can propose the rows of its right side."""
+    return nodes.HashJoin(
+        columns=join.columns,
+        kind=join.kind,
+        left=join.left,
+        right=hashed.right,
+        left_keys=hashed.left_keys,
+        right_keys=hashed.right_keys,
+        condition=hashed.condition,
+        **steps.streaming(join),
+    )
+
+
+def _over_input(project: nodes.Project, expression: Expression) -> Expression:
+    """An expression over a projection's columns as one over those of its input."""
+    outputs = dict(zip(project.columns, project.outputs, strict=True))
+
+    def change(part: Any) -> Any:
+        if not isinstance(part, tree.ColumnRef) or part.column not in outputs:
+            return None
+        output = outputs[part.column]
+        return replace(part, column=output.column) if isinstance(output, tree.ColumnRef) else output
+
+    changed: Expression = walk.rewrite(expression, change)
+    return changed
+
+
+def _is_over(scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
+    (part,) = index.columns
+    if part.expression is not None:
+        return stored(scan.table, part.expression) == vector
+    while isinstance(vector, tree.Relabel):
+        vector = vector.arg
+    return isinstance(vector, tree.ColumnRef) and vector.column == part.column_id
+
+
+def _guard(scan: nodes.TableScan, index: Index, conditions: Sequence[Expression]) -> Expression:
+    """The condition under which an index has all rows that pass: TRUE, FALSE, or an expression without a row."""
+    if index.predicate is None:
+        return TRUE
+    columns = tuple(zip(scan.columns, scan.attnums, strict=True))
+    relation = tree.Scan(table=scan.table, alias=scan.alias, columns=columns)
+    predicate = over_scan(relation, index.predicate)
+    return FALSE if predicate is None else guard_for(Places(relation), predicate, conditions)
+
+
+def _bounds(
+    conditions: Sequence[Expression], distance: tree.Call, vector: Expression, around: Expression, node: Node
+) -> Iterator[Expression]:
+    """Conditions such as `1 - (embedding <=> $2) > $3`, which only fail more as the distance grows.
+
+    Drivers send a vector that stands twice as two parameters, so each bound holds only if these turn out equal.
+    """
+    rows = {column for below in nodes.all_below(node) for column in below.columns}
+    differs = next(row.oprcode for row in pgdata.operators("vector") if row.oprname == "<>")
+    for condition in conditions:
+        for part in walk.nodes(condition):
+            if isinstance(part, tree.Call) and part.proc == distance.proc and vector in part.args:
+                other = part.args[1 - part.args.index(vector)]
+                bound = walk.replaced(condition, {id(part): _DISTANCE})
+                if _slope(bound) < 0 and walk.references((bound, other)).isdisjoint(rows):
+                    yield tree.BoolOp("or", (bound, tree.Call(differs, (other, around), oids.BOOL, name="<>")))
+
+
+def _slope(expression: Expression) -> int:
+    """1 where an expression rises with DISTANCE, -1 where it falls, and 0 where that is not known."""
+    if expression == _DISTANCE:
+        return 1
+    if not isinstance(expression, tree.Call):
+        return 0
+    varying = [at for at, arg in enumerate(expression.args) if nodes.DISTANCE in walk.references(arg)]
+    slopes = _SLOPES.get(_function(expression))
+    return slopes[varying[0]] * _slope(expression.args[varying[0]]) if slopes and len(varying) == 1 else 0

@@ -1,0 +1,95 @@
+"""The distances by which vectors are sorted and indexed, each computed for many vectors at once.
+
+The steps are those of `vector_math`, in the same precision, so both give the same numbers.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from shardforge.sql.types.contrib.vector import different_dimensions, matrix_of, numbers_of
+
+
+def _l2(rows: Any, around: Any) -> Any:
+    differences = rows - around
+    return np.sqrt(np.vecdot(differences, differences).astype("f8"))
+
+
+def _negative_inner_product(rows: Any, around: Any) -> Any:
+    return -np.vecdot(rows, around).astype("f8")
+
+
+def _cosine(rows: Any, around: Any) -> Any:
+    lengths = np.sqrt(np.vecdot(rows, rows).astype("f8") * float(np.dot(around, around)))
+    cosines = np.fmax(-1.0, np.fmin(1.0, np.vecdot(rows, around) / lengths))
+    return np.where(lengths == 0, np.nan, 1 - cosines)
+
+
+def _l1(rows: Any, around: Any) -> Any:
+    return np.abs(rows - around).sum(axis=1).astype("f8")
+
+
+class Metric(NamedTuple):
+    """One distance. `rounding` is its absolute error near 0, where a relative one says too little."""
+
+    function: str
+    operator_class: str
+    of_rows: Callable[[Any, Any], Any]
+    rounding: float = 0.0
+
+    def distances(self, vectors: Sequence[bytes], around: bytes) -> Any:
+        """The distance of each vector, as an array. Raises: 22000 when dimensions differ."""
+        if set(map(len, vectors)) - {len(around)}:
+            raise different_dimensions(next(one for one in vectors if len(one) != len(around)), around)
+        with np.errstate(all="ignore"):
+            return self.of_rows(matrix_of(vectors, len(around) // 4), numbers_of(around))
+
+    def error_at(self, distance: float) -> float:
+        """How far two ways of summing in single precision may disagree about a distance."""
+        return abs(distance) * 1e-5 + self.rounding
+
+
+L2: Final = Metric("l2_distance", "vector_l2_ops", _l2)
+INNER_PRODUCT: Final = Metric("vector_negative_inner_product", "vector_ip_ops", _negative_inner_product)
+COSINE: Final = Metric("cosine_distance", "vector_cosine_ops", _cosine, 1e-6)
+L1: Final = Metric("l1_distance", "vector_l1_ops", _l1)
+
+METRICS: Final = {metric.function: metric for metric in (L2, INNER_PRODUCT, COSINE, L1)}
+"""By the name of the operator's function."""
+
+
+def metric_of_class(operator_class: str) -> Metric:
+    """The distance of an index column; "" is the default class."""
+    return next((metric for metric in METRICS.values() if metric.operator_class == operator_class), L2)
+
+
+class NearestSoFar:
+    """The least distances from one vector among those that were seen, `wanted` at most."""
+
+    def __init__(self, metric: Metric, around: bytes, wanted: int) -> None:
+        self._metric = metric
+        self._around = around
+        self._wanted = wanted
+        self._least: Any = np.empty(0)
+
+    def admit(self, vectors: Sequence[bytes | None]) -> list[int]:
+        """See more vectors: the places of those that may be among the nearest in the end. Raises: 22000."""
+        present = [vector for vector in vectors if vector is not None]
+        distances = self._metric.distances(present, self._around)
+        if len(present) < len(vectors):
+            known, distances = distances, np.full(len(vectors), np.inf)
+            distances[[vector is not None for vector in vectors]] = known
+        distances[np.isnan(distances)] = np.inf  # both sort last, as NULL does
+        self._least = np.sort(np.concatenate((self._least, distances)))[: self._wanted]
+        last = float(self._least[-1]) if len(self._least) == self._wanted else math.inf
+        bound = last + self._metric.error_at(last) if math.isfinite(last) else last
+        places: list[int] = np.flatnonzero(distances <= bound).tolist()
+        return places
+
+    def count_below(self, distance: float) -> int:
+        """How many of them are less than a distance."""
+        return int(np.searchsorted(self._least, distance))

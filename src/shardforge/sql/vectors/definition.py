@@ -1,0 +1,83 @@
+"""What the catalog says of a vector index, and how a stored row gives its vector."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from shardforge.errors import unsupported
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.indexes import NEAREST, vector_option
+from shardforge.sql.execute.access import Pairs
+from shardforge.sql.execute.expressions import compile_expression, layout_of
+from shardforge.sql.execute.row_reader import RowReader
+from shardforge.sql.plan.paths.indexed import stored
+from shardforge.sql.types import oids
+
+
+class Definition(NamedTuple):
+    """All that decides an index's entries. TRUNCATE and rewrites change `storage`, and REINDEX changes `number`."""
+
+    storage: int
+    number: int
+    column: int
+    expression: str | None
+    predicate: str | None
+    operator_class: str
+    links: int
+    breadth: int
+    """The options m and ef_construction."""
+
+
+def definition_of(table: Table, index: Index) -> Definition:
+    """The definition of a table's vector index."""
+    (part,) = index.columns
+    return Definition(
+        table.storage_id or table.id,
+        index.number,
+        part.column_id,
+        part.expression,
+        index.predicate,
+        part.operator_class,
+        vector_option(index, "m"),
+        vector_option(index, "ef_construction"),
+    )
+
+
+def vector_indexes(table: Table) -> dict[Definition, Index]:
+    """The vector indexes over a table's own rows that queries may use."""
+    if table.partitioning is not None:
+        return {}
+    return {definition_of(table, one): one for one in table.indexes if one.method in NEAREST and one.state == "public"}
+
+
+class VectorReader:
+    """Stored rows -> their vectors in an index."""
+
+    def __init__(self, table: Table, definition: Definition, context: Any) -> None:
+        """`context` is that of expressions. Raises: 0A000 for one that needs the catalog."""
+        vector: Expression = tree.ColumnRef(ColumnId(definition.column), oids.VECTOR)
+        if definition.expression is not None:
+            vector = _bound(table, definition.expression)
+        predicate = None if definition.predicate is None else _bound(table, definition.predicate)
+        columns = tuple(sorted(walk.references((vector, predicate))))
+        self.table = table
+        self._context = context
+        self._reader = RowReader(table, columns)
+        self._vector = compile_expression(vector, layout_of(columns))
+        self._predicate = None if predicate is None else compile_expression(predicate, layout_of(columns))
+
+    def vectors(self, pairs: Pairs) -> Sequence[bytes | None]:
+        """The vector of each row; None where it is NULL, or the predicate leaves the row out."""
+        vector, predicate, context = self._vector, self._predicate, self._context
+        rows = self._reader.rows(pairs)
+        return [vector(row, context) if predicate is None or predicate(row, context) else None for row in rows]
+
+
+def _bound(table: Table, text: str) -> Expression:
+    expression = stored(table, text)
+    if expression is None:
+        raise unsupported("a vector index over functions or types that users have defined")
+    return expression

@@ -1,0 +1,152 @@
+"""Vectors by their slots, which count from 0: the first ones linked in an HNSW graph of Faiss, the rest in a tail.
+
+Linking a vector takes a hundred times as long as reading it. So a new vector goes to the tail, where a search compares
+it at once, and is linked later. Faiss lets the interpreter go in every call that takes time.
+
+Nothing may change a graph while it is searched or saved: the caller sees to that.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import Any, Final
+
+import faiss
+import numpy as np
+
+from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, L1, L2, Metric
+
+SMALL_NUMBERS: Final = 2_000_000
+"""So many numbers are compared in under a millisecond. A graph that has no more links none."""
+TAIL_ROWS: Final = 256
+"""The newest vectors stay in the tail, where a search cannot miss them."""
+BLOCK_NUMBERS: Final = 2_000_000
+"""The tail grows by blocks of this size."""
+_LINKED_NUMBERS: Final = 12_000
+"""Linked at once with the default options: searches wait some ten milliseconds."""
+COMPARED: Final = 30
+"""A walk through the graph costs about so many comparisons for each unit of its breadth."""
+_KINDS: Final = {
+    L2: faiss.METRIC_L2,
+    INNER_PRODUCT: faiss.METRIC_INNER_PRODUCT,
+    COSINE: faiss.METRIC_INNER_PRODUCT,  # of unit vectors
+    L1: faiss.METRIC_L1,
+}
+
+
+class Graph:
+    """The vectors of one index. For the cosine distance they have length 1."""
+
+    def __init__(self, metric: Metric, linked: Any) -> None:
+        """`linked`: an IndexHNSWFlat."""
+        self.dimensions: int = linked.d
+        self.size: int = linked.ntotal
+        self.linked: int = linked.ntotal
+        self._metric = metric
+        self._hnsw = linked
+        self._links: int = linked.hnsw.nb_neighbors(1)
+        self._blocks: deque[Any] = deque()
+        self._block_rows = max(BLOCK_NUMBERS // (self.dimensions + 16), 1)
+        self._first = self.size
+        """The slot at which the first block begins."""
+
+    @classmethod
+    def empty(cls, metric: Metric, dimensions: int, links: int, breadth: int) -> Graph:
+        """A graph in which a vector gets `links` neighbours, chosen among `breadth`."""
+        linked = faiss.IndexHNSWFlat(dimensions, links, _KINDS[metric])
+        linked.hnsw.efConstruction = breadth
+        return cls(metric, linked)
+
+    @classmethod
+    def read(cls, metric: Metric, path: str) -> Graph:
+        """The graph at the beginning of a file. Raises RuntimeError."""
+        return cls(metric, faiss.read_index(path))
+
+    def write(self, path: str) -> None:
+        """Write the linked vectors. Raises RuntimeError."""
+        faiss.write_index(self._hnsw, path)
+
+    @property
+    def memory(self) -> int:
+        """The bytes of all vectors, once they are linked."""
+        return self.size * (4 * self.dimensions + 8 * self._links + 32)
+
+    # ---- growing -----------------------------------------------------------------------------------
+
+    def add(self, rows: Any) -> None:
+        """Give the rows of a matrix the next slots."""
+        while len(rows):
+            number, offset = divmod(self.size - self._first, self._block_rows)
+            if number == len(self._blocks):
+                self._blocks.append(np.empty((self._block_rows, self.dimensions), "f4"))
+            count = min(len(rows), self._block_rows - offset)
+            self._blocks[number][offset : offset + count] = rows[:count]
+            self.size += count
+            rows = rows[count:]
+
+    @property
+    def needs_links(self) -> bool:
+        """Whether `link` has work."""
+        return self.size - self.linked > TAIL_ROWS and self._numbers(self.size) > SMALL_NUMBERS
+
+    def link(self) -> None:
+        """Move the oldest vectors of the tail into the graph."""
+        faiss.omp_set_num_threads(1)  # it counts for the calling thread
+        effort = self._numbers(1) * self._links * self._hnsw.hnsw.efConstruction / (16 * 64)
+        count = min(max(int(_LINKED_NUMBERS / effort), 2), 128, self.size - self.linked)
+        offset = self.linked - self._first
+        rows = self._blocks[0][offset : offset + count]
+        self._hnsw.add(rows)
+        self.linked += len(rows)
+        if self.linked - self._first == self._block_rows:
+            self._blocks.popleft()
+            self._first = self.linked
+
+    # ---- searching ---------------------------------------------------------------------------------
+
+    def _numbers(self, vectors: int) -> int:
+        return vectors * (self.dimensions + 16)  # a comparison has a fixed cost too
+
+    def _walks(self, breadth: int) -> bool:
+        return breadth * COMPARED < self.linked
+
+    def is_quick(self, count: int, breadth: int) -> bool:
+        """Whether a search takes two milliseconds at most."""
+        compared = min(max(breadth, 2 * count) * COMPARED, self.linked) + self.size - self.linked
+        return self._numbers(compared) <= 2 * SMALL_NUMBERS
+
+    def nearest(self, around: Any, count: int, breadth: int) -> tuple[list[int], float]:
+        """The slots of the `count` nearest vectors, and the distance of the last one, as SQL computes it.
+
+        The walk through the graph keeps `breadth` candidates. Where that would take as long, all vectors are compared.
+        """
+        faiss.omp_set_num_threads(1)
+        kind, query = _KINDS[self._metric], around.reshape(1, -1)
+        found = [self._nearest_linked(query, min(count, self.linked), max(breadth, 2 * count))] if self.linked else []
+        for number, block in enumerate(self._blocks):
+            start = self._first + number * self._block_rows
+            first = max(self.linked, start)
+            rows = block[first - start : self.size - start]
+            if len(rows):
+                scores, slots = faiss.knn(query, rows, min(count, len(rows)), kind)
+                found.append((scores, slots + first))
+        scores, slots = (np.concatenate(part, axis=1)[0] for part in zip(*found, strict=True))
+        if kind == faiss.METRIC_INNER_PRODUCT:
+            scores = -scores
+        best = np.argsort(scores, kind="stable")[:count]
+        last = float(scores[best[-1]])
+        if self._metric is L2:
+            last = math.sqrt(max(last, 0.0))
+        return slots[best].tolist(), last + 1 if self._metric is COSINE else last
+
+    def _nearest_linked(self, query: Any, count: int, breadth: int) -> tuple[Any, Any]:
+        if self._walks(breadth):
+            wishes: Any = faiss.SearchParametersHNSW()
+            wishes.efSearch = breadth
+            scores, slots = self._hnsw.search(query, count, params=wishes)
+            if slots[0, -1] >= 0:  # else the walk was caught, as among many equal vectors
+                return scores, slots
+        flat: Any = faiss.downcast_index(self._hnsw.storage)
+        scores, slots = flat.search(query, count)
+        return scores, slots

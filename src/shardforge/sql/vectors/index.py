@@ -1,0 +1,342 @@
+"""One vector index: the task that builds it and keeps it up with its table, and the search.
+
+The task does the first of these that is due, again and again:
+
+    scan    compare all rows with the entries: at the start, and when changes were missed. Queries do without the index.
+    read    read the rows that commits have changed. Queries read those themselves until then.
+    renew   scan into new entries, when many slots are dead. Queries go on with the old ones.
+    link    move vectors from the tail into the graph, on a thread.
+    save    write the graph to its file, when it has grown by a tenth.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.ids import INFINITY
+from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.yielding import run_preemptible, yield_now
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.execute.access import Pairs
+from shardforge.sql.execute.nearest_vectors import Proposal
+from shardforge.sql.vectors import files
+from shardforge.sql.vectors.changes import UNREAD_MAX, ChangedKeys
+from shardforge.sql.vectors.definition import Definition, VectorReader, definition_of, vector_indexes
+from shardforge.txn.coordinator import Isolation, Transaction
+
+if TYPE_CHECKING:
+    from shardforge.sql.vectors.entries import Entries
+
+T = TypeVar("T")
+
+ROWS_A_TURN: Final = 256
+"""Rows that are read and entered between two yields: some milliseconds."""
+READS_A_LINK: Final = 8
+"""Turns of reading that go before one of linking: unread rows cost each query far more than unlinked ones."""
+GATHER_SECONDS: Final = 0.02
+"""Commits of so short a time are read together."""
+RETRY_SECONDS: Final = (1.0, 300.0)
+"""The first and the longest pause after a failure."""
+DIFFERING_MIN: Final = 1000
+"""So many rows that differ from the index are read by their keys, or a quarter of the table."""
+
+log = logging.getLogger("shardforge.vectors")
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What the vector indexes of a leader term share."""
+
+    catalog: CatalogStore
+    blocking: Blocking
+    clock: Clock
+    context: Any
+    """The context of the indexes' expressions."""
+    directory: Path | None
+    lacks_space: Callable[[], bool]
+    memory_left: Callable[[], int]
+
+
+class NoMemoryError(Exception):
+    """The indexes have more than `vectors.memory`."""
+
+
+class VectorIndex:
+    """An index from the moment at which the catalog has it, until `close`."""
+
+    def __init__(self, around: Surroundings, database: str, table: Table, index: Index) -> None:
+        self.definition: Definition = definition_of(table, index)
+        self.name = index.name
+        self.refused = False
+        """Whether it was given up for lack of memory."""
+        self.progress = IndexProgress(database, table.id, index.id, max(0, int(table.row_estimate)))
+        self.building = True
+        """Whether the task has more to do than to follow a few commits."""
+        self._idle = asyncio.Event()
+        self._around = around
+        self._coordinator = around.catalog.coordinator
+        self._table_id = table.id
+        self._changes = ChangedKeys(self._coordinator, IndexSpace(table, table.indexes[0]))
+        self._reader: VectorReader | None = None
+        self._entries: Entries | None = None
+        self._renewed: Entries | None = None
+        self._saved = 0
+        """The linked vectors that the file has."""
+        self._lock = asyncio.Lock()
+        """Held while the entries are searched or changed."""
+        self._task = asyncio.create_task(self._run(), name="vector index")
+        self._task.add_done_callback(lambda _: self._idle.set())
+
+    async def close(self) -> None:
+        """End the task, and give the memory back."""
+        self._task.cancel()
+        await asyncio.gather(self._task, return_exceptions=True)
+        await self._free_all()
+
+    async def settled(self) -> None:
+        """Return when the task has nothing left to do."""
+        while not self._task.done() and (self._changes.noted.is_set() or not self._idle.is_set()):
+            self._idle.clear()
+            await self._idle.wait()
+
+    @property
+    def memory(self) -> int:
+        """About the bytes that it holds."""
+        return sum(entries.memory for entries in (self._entries, self._renewed) if entries is not None)
+
+    # ---- searching ---------------------------------------------------------------------------------
+
+    async def propose(self, transaction: Transaction, around: bytes, count: int, breadth: int) -> Proposal | None:
+        """See `VectorSearch.propose`."""
+        await transaction.read_timestamp()
+        async with self._lock:
+            entries = self._entries
+            if entries is None:
+                return None
+            most = min(max(DIFFERING_MIN, len(entries.slots) // 4), UNREAD_MAX)
+            differing = self._changes.differing(transaction, most - len(entries.odd))
+            if differing is None:
+                return None
+            search = partial(entries.nearest, around, count, breadth)
+            found = search() if entries.is_quick(count, breadth) else await self._on_thread(search)
+            if found is None:
+                return None
+            if transaction.reads is not None:  # any new row may be a nearer one
+                transaction.reads.spans += [[start, end] for start, end in self._changes.spans]
+            return Proposal([*found[0], *differing, *entries.odd], found[1], len(entries.slots))
+
+    async def _on_thread(self, call: Callable[[], T]) -> T:
+        """The result of a call that has ended when this does, cancelled or not: it must not outlast the lock."""
+        running = asyncio.ensure_future(self._around.blocking.run(call))
+        try:
+            return await asyncio.shield(running)
+        except asyncio.CancelledError:
+            while not running.done():
+                with suppress(asyncio.CancelledError):  # the first one is raised below
+                    await asyncio.wait([running])
+            raise
+
+    # ---- the task ----------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        self._coordinator.feeds.append(self._changes)
+        try:
+            # Most nodes never need Faiss, whose import takes a tenth of a second.
+            await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
+            self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
+            await self._keep_up()
+        except (NoMemoryError, MemoryError):
+            self.refused = True
+            log.warning("vector index %s does not fit into vectors.memory: queries compute all distances", self.name)
+        except Exception:
+            log.exception("vector index %s is given up: queries compute all distances", self.name)
+        finally:
+            self._coordinator.feeds.remove(self._changes)
+            self._changes.doubt(INFINITY)
+            self.building = False
+        await self._free_all()
+
+    async def _free_all(self) -> None:
+        entries, self._entries = self._entries, None
+        if entries is not None:
+            await self._free(entries)
+
+    async def _free(self, entries: Entries) -> None:
+        """Free entries that no new search can reach."""
+        async with self._lock:
+            await self._on_thread(entries.drop_graph)
+
+    def _stored_entries(self, room: int) -> Entries:
+        """The entries in the index's file, or none. They may take `room` bytes."""
+        from shardforge.sql.vectors.entries import Entries
+
+        directory = self._around.directory
+        if directory is not None and (path := directory / files.name_of(self.definition)).exists():
+            try:
+                if path.stat().st_size > room:
+                    raise NoMemoryError
+                entries = files.load(self.definition, directory)
+            except (OSError, RuntimeError, ValueError) as error:
+                log.warning("vector index %s is built again, as its file cannot be read: %s", self.name, error)
+            else:
+                self._saved = len(entries.keys)
+                return entries
+        return Entries(self.definition)
+
+    async def _keep_up(self) -> None:
+        clock, pause = self._around.clock, RETRY_SECONDS[0]
+        while True:
+            self._changes.noted.clear()
+            try:
+                if await self._step():
+                    continue
+            except DatabaseError as error:  # its message may quote a row
+                log.info("vector index %s cannot read its table now: SQLSTATE %s", self.name, error.sqlstate)
+                await clock.sleep(pause)
+                pause = min(2 * pause, RETRY_SECONDS[1])
+                continue
+            pause = RETRY_SECONDS[0]
+            self.building = False
+            self._idle.set()
+            await self._changes.noted.wait()
+            self._idle.clear()
+            await clock.sleep(GATHER_SECONDS)
+
+    async def _step(self) -> bool:
+        """Do some of what is due. False: nothing was."""
+        entries, changes = self._entries, self._changes
+        assert entries is not None, "the task has made them"
+        if changes.lost:
+            await self._scan(entries)
+            return True
+        for _ in range(READS_A_LINK):
+            keys = changes.unread(ROWS_A_TURN)
+            if keys:
+                await self._read(entries, keys)
+            if len(keys) < ROWS_A_TURN:
+                break
+        if entries.is_worn:
+            await self._renew(entries)
+            return True
+        graph = entries.graph
+        if graph is not None and graph.needs_links:
+            self.progress.rows, self.progress.rows_total = graph.linked, graph.size
+            self.building = self.building or graph.size - graph.linked > DIFFERING_MIN
+            async with self._lock:
+                await self._on_thread(graph.link)
+        elif graph is not None and graph.linked > self._saved * 1.1:
+            await self._save(entries, graph.linked)
+        else:
+            if changes.unread(1):
+                changes.noted.set()
+            return False
+        return True
+
+    @asynccontextmanager
+    async def _reading(self) -> AsyncIterator[tuple[Transaction, VectorReader]]:
+        """A snapshot, and a reader that knows the layouts of all its rows. The task holds no lock on the table."""
+        catalog = self._around.catalog
+        transaction = self._coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+        try:
+            await transaction.read_timestamp()
+            while catalog.changing:  # the snapshot may have rows of a definition that is about to be published
+                await self._around.clock.sleep(GATHER_SECONDS)
+            table = next((t for t in catalog.tables_by(self._table_id) if self.definition in vector_indexes(t)), None)
+            if table is None:
+                raise QueryError(f'index "{self.name}" does not exist', "42704")  # it is about to be closed
+            if self._reader is None or self._reader.table is not table:
+                self._reader = VectorReader(table, self.definition, self._around.context)
+            yield transaction, self._reader
+        finally:
+            await transaction.rollback()
+
+    async def _scan(self, entries: Entries) -> None:
+        changes = self._changes
+        self.building = True
+        async with self._lock:  # no search is under way, and none begins before the scan has ended
+            changes.begin_scan()
+        try:
+            async with self._reading() as (transaction, reader):
+                await self._enter_all(entries, transaction, reader)
+                changes.scanned(transaction.snapshot)
+        except DatabaseError:
+            changes.doubt(self._coordinator.oracle.last)
+            raise
+        if changes.lost:
+            await self._around.clock.sleep(GATHER_SECONDS)
+
+    async def _renew(self, worn: Entries) -> None:
+        self.building = True
+        if self._around.memory_left() < worn.memory:  # no room for both: queries do without for a while
+            self._changes.doubt(self._coordinator.oracle.last)
+            self._entries = type(worn)(self.definition)
+        else:
+            self._renewed = renewed = type(worn)(self.definition)
+            try:
+                async with self._reading() as (transaction, reader):
+                    await self._enter_all(renewed, transaction, reader)
+                self._entries = renewed  # rows that have changed meanwhile are still among the unread ones
+            finally:
+                self._renewed = None
+        self._saved = 0
+        await self._free(worn)
+
+    async def _enter_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
+        """Make the entries those of a snapshot's rows. No search uses them meanwhile."""
+        owns, before = self._changes.owns, len(entries.keys)
+        present = bytearray(before)
+        entries.odd.clear()
+        async with aclosing(transaction.scan_spans(self._changes.spans)) as chunks:
+            async for chunk in chunks:
+                pairs: Pairs = chunk if owns is None else [pair for pair in chunk if owns(pair[0])]
+                for start in range(0, len(pairs), ROWS_A_TURN):
+                    part = pairs[start : start + ROWS_A_TURN]
+                    keys = [key for key, _ in part]
+                    self._put(entries, keys, await run_preemptible(reader.vectors, part))
+                    for key in keys if before else ():
+                        slot = entries.slots.get(key)
+                        if slot is not None and slot < before:
+                            present[slot] = 1
+                    await yield_now(queued=True)
+        for start in range(0, before, UNREAD_MAX // 4):
+            slots = range(start, min(start + UNREAD_MAX // 4, before))
+            gone = [found for slot in slots if not present[slot] and (found := entries.keys[slot]) is not None]
+            entries.put(gone, [None] * len(gone))
+            await yield_now(queued=True)
+
+    async def _read(self, entries: Entries, keys: list[bytes]) -> None:
+        async with self._reading() as (transaction, reader):
+            stored = await transaction.get_many(keys)
+            pairs = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
+            found = dict(zip([key for key, _ in pairs], await run_preemptible(reader.vectors, pairs), strict=True))
+            async with self._lock:
+                self._put(entries, keys, [found.get(key) for key in keys])
+                self._changes.read(keys, transaction.snapshot)
+        await yield_now(queued=True)
+
+    def _put(self, entries: Entries, keys: list[bytes], vectors: Sequence[bytes | None]) -> None:
+        before = entries.memory
+        entries.put(keys, vectors)
+        if entries.memory > before and self._around.memory_left() < 0:
+            raise NoMemoryError
+
+    async def _save(self, entries: Entries, linked: int) -> None:
+        """Write the file. Only this task changes the entries, so searches go on meanwhile."""
+        directory, self._saved = self._around.directory, linked
+        if directory is not None and not self._around.lacks_space():
+            try:
+                await self._on_thread(partial(files.save, entries, directory))
+            except (OSError, RuntimeError) as error:
+                log.warning("vector index %s is not saved, and a restart will build it again: %s", self.name, error)

@@ -1,0 +1,123 @@
+"""All vector indexes of a leader term. Each one that the catalog has is kept here, and no other."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from shardforge.config import VectorsConfig
+from shardforge.ports import Blocking, Clock
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.execute.context import ExecContext
+from shardforge.sql.execute.nearest_vectors import Proposal
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.vectors import files
+from shardforge.sql.vectors.definition import Definition, definition_of, vector_indexes
+from shardforge.sql.vectors.index import Surroundings, VectorIndex
+from shardforge.txn.coordinator import Transaction
+
+log = logging.getLogger("shardforge.vectors")
+
+
+class VectorIndexes:
+    """The executor's `VectorSearch`."""
+
+    def __init__(
+        self,
+        catalog: CatalogStore,
+        blocking: Blocking,
+        clock: Clock,
+        config: VectorsConfig,
+        directory: Path | None,
+        lacks_space: Callable[[], bool],
+    ) -> None:
+        """`directory` is that of the indexes' files; None: there are none."""
+        evaluation = EvalContext(settings=STORED_TEXT, session=None, clock=clock, random=Random(0))
+        context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
+        self._around = Surroundings(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
+        self._limit = config.memory_bytes
+        self._indexes: dict[Definition, VectorIndex] = {}
+        self._tidying: set[asyncio.Task[None]] = set()
+        self._closed = False
+        self.catalog_changed()
+        if directory is not None and directory.exists():  # another node may have led when an index was dropped
+            self._tidy_soon([])
+
+    async def close(self) -> None:
+        """Give up all indexes. Their files stay."""
+        self._closed = True
+        self.catalog_changed()
+        await asyncio.gather(*self._tidying)
+
+    @property
+    def memory(self) -> int:
+        """About the bytes of all indexes."""
+        return sum(index.memory for index in self._indexes.values())
+
+    def _memory_left(self) -> int:
+        return self._limit - self.memory
+
+    async def propose(
+        self, table: Table, index: Index, transaction: Transaction, around: bytes, count: int, breadth: int
+    ) -> Proposal | None:
+        """See `VectorSearch.propose`."""
+        kept = self._indexes.get(definition_of(table, index))
+        return None if kept is None else await kept.propose(transaction, around, count, breadth)
+
+    def progress(self) -> list[IndexProgress]:
+        """How far the indexes are that are being built."""
+        return [index.progress for index in self._indexes.values() if index.building]
+
+    async def settled(self) -> None:
+        """Return when every index has caught up with the catalog and with its table, or has been given up."""
+        if self._tidying:
+            await asyncio.wait(self._tidying)
+        for index in list(self._indexes.values()):
+            await index.settled()
+
+    # ---- following the catalog ---------------------------------------------------------------------
+
+    def catalog_changed(self) -> None:
+        """Begin to build the new indexes, and to free those that are gone."""
+        defined = {} if self._closed else self._defined()
+        gone = [definition for definition in self._indexes if definition not in defined]
+        if gone:  # there may be room now
+            gone += [one for one, index in self._indexes.items() if index.refused and one in defined]
+            self._tidy_soon([self._indexes.pop(definition) for definition in gone])
+        for definition, (database, table, index) in defined.items():
+            if definition not in self._indexes:
+                self._indexes[definition] = VectorIndex(self._around, database, table, index)
+
+    def _defined(self) -> dict[Definition, tuple[str, Table, Index]]:
+        catalog = self._around.catalog
+        snapshots = [catalog.current(database.name) for database in catalog.databases()]
+        return {
+            definition: (snapshot.database.name, table, index)
+            for snapshot in snapshots
+            if snapshot.extensions.named("vector") is not None
+            for table in snapshot.tables()
+            for definition, index in vector_indexes(table).items()
+        }
+
+    def _tidy_soon(self, gone: list[VectorIndex]) -> None:
+        task = asyncio.create_task(self._tidy(gone), name="dropped vector indexes")
+        self._tidying.add(task)
+        task.add_done_callback(self._tidying.discard)
+
+    async def _tidy(self, gone: list[VectorIndex]) -> None:
+        """Close indexes, and remove the files that no index of the catalog has."""
+        for index in gone:
+            await index.close()
+        directory = self._around.directory
+        if directory is not None and not self._closed:
+            try:
+                await self._around.blocking.run(partial(files.remove_others, directory, list(self._indexes)))
+            except OSError as error:
+                log.warning("the file of a dropped vector index stays: %s", error)
