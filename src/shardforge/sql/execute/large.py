@@ -19,7 +19,7 @@ LOOK_ROWS: Final = 1000
 SURE_FACTOR: Final = 4
 """A plan whose estimate is so many times the cost of columns goes there after half as many rows."""
 SHORT_FACTOR: Final = 3
-"""A plan that is estimated to cost less than columns may read so many times as many rows."""
+"""A plan that a LIMIT is expected to end sooner than columns would may read so many times as many rows."""
 KNOWN_MAX: Final = 16
 """So many sets of parameters are remembered with which a query was large."""
 KNOWN_RUNS: Final = 20
@@ -39,6 +39,10 @@ class LargeQuery:
     def scans(self) -> list[tree.Scan]:
         """The query's scans of tables."""
         return [node for node in walk.nodes(self.query) if isinstance(node, tree.Scan)]
+
+    @cached_property
+    def _has_limit(self) -> bool:
+        return walk.has(self.query, tree.Limit)
 
     def was_large(self, run: Run) -> bool:
         """Whether it has gone to columns with these parameters lately."""
@@ -80,7 +84,8 @@ class LargeQuery:
         rows = large.rows_worth(self.scans)
         if self.root.cost > rows * costs.ROW * SURE_FACTOR:
             return rows // 2
-        return rows * SHORT_FACTOR if self.root.cost < rows * costs.ROW else rows
+        # Without a LIMIT, a low estimate is known to be wrong by now: these parameters are common values.
+        return rows * SHORT_FACTOR if self._has_limit and self.root.cost < rows * costs.ROW else rows
 
 
 def _hash(run: Run) -> int:
