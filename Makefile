@@ -21,7 +21,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
 	$(RUNS)/bin/shardforge start
@@ -125,6 +125,9 @@ disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, besid
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
+
+plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about an hour
+	$(RUNS)/bin/python -m tests.plans.compare --count 50000
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50

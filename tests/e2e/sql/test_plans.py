@@ -1,0 +1,17 @@
+"""Plans do not change the answers of random queries. `make plan-soak` runs many more."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.servers import beside_postgres, postgres_folder
+from tests.plans.compare import compare
+
+
+@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+def test_random_queries_answer_alike_with_every_plan_and_on_postgresql() -> None:
+    with beside_postgres() as (postgres, shardforge):
+        done = compare(postgres.dsn, shardforge.dsn, range(30, 90), explain_every=1)
+    assert done.counts["differences"] == 0, "the output has a script for each"
+    assert done.counts["with rows"] > 60
+    assert len(done.unseen()) < len(done.kinds), "only the rare kinds of plans need the long run"

@@ -1,0 +1,1 @@
+"""Random queries over random indexes and skewed data. No plan may change their answers: see `compare`."""

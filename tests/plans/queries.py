@@ -1,0 +1,398 @@
+"""Random queries on a schema of `schemas`. Each has one right answer: an order is total, or its ties look alike.
+
+Without its rules and paths the planner runs a subquery for each row, and reads all of its table each time. So each part
+of a query has a budget of rows that it may read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tests.combinations.schemas import Dice
+from tests.plans.columns import NUMBERS, ORDERED, PLAIN, TEXTS, TIMES, TYPES, family
+from tests.plans.conditions import Conditions, Source
+from tests.plans.schemas import Schema, Table, values_of
+from tests.plans.slots import Slot, Slots
+
+_BUDGET = 12_000
+_JOINED_MAX = 2500
+"""The pairs of rows of a join that is not by a key."""
+_DEPTH_MAX = 2
+
+
+class Scope(NamedTuple):
+    """The place of a part in its query. `outer`: the relations that it should refer to."""
+
+    budget: int = _BUDGET
+    depth: int = 0
+    outer: tuple[Source, ...] = ()
+
+    def inside(self, runs: int = 1, outer: Sequence[Source] = ()) -> Scope:
+        return Scope(self.budget // max(runs, 1), self.depth + 1, tuple(outer))
+
+
+class Body(NamedTuple):
+    """FROM and WHERE."""
+
+    text: str
+    sources: list[Source]
+    rows: int
+
+
+class Select(NamedTuple):
+    """A query, and what it looks like in a FROM."""
+
+    text: str
+    source: Source
+    ordered: bool = False
+
+
+class Queries:
+    """The statements of one seed, with slots for their values."""
+
+    def __init__(self, schema: Schema, dice: Dice, slots: Slots) -> None:
+        self._schema, self._dice, self._slots = schema, dice, slots
+        self._conditions = Conditions(schema, dice, slots)
+        self._aliases = 0
+        self._named: list[Source] = []
+        """The WITH queries so far, whose aliases are their names."""
+
+    def statement(self) -> tuple[str, bool]:
+        """A statement, and whether the order of its rows counts."""
+        dice, scope, start = self._dice, Scope(), ""
+        if dice.chance(9):
+            start = f"WITH RECURSIVE {', '.join(self._with_query() for _ in range(dice.choice([1, 1, 2])))} "
+        if dice.chance(8):
+            return start + self.change(scope, shift=100_000), False
+        select = self._nearest() if dice.chance(2) else self._select(scope)
+        return start + select.text, select.ordered
+
+    def _alias(self) -> str:
+        self._aliases += 1
+        return f"x{self._aliases}"
+
+    def _table(self, budget: int) -> Table:
+        tables = self._schema.tables
+        fitting = [table for table in tables if len(table.rows) <= budget] or tables[-1:]
+        return self._dice.choices(fitting, [6, 4, 1][-len(fitting) :])[0]
+
+    def _stored(self, budget: int) -> Source:
+        table = self._table(budget)
+        return Source(self._alias(), table, len(table.rows))
+
+    def _with_query(self) -> str:
+        dice, name = self._dice, f"w{len(self._named)}"
+        if dice.chance(20):
+            first, step = self._stored(200), self._stored(200)
+            start = f"SELECT id, r FROM {first.table.name} {first.alias} WHERE {self._conditions.some(first)}"
+            more = f"SELECT y.id, y.r FROM {name} JOIN {step.table.name} y ON y.id = {name}.r"
+            self._named.append(Source(name, step.table, first.rows + step.rows, ("id", "r"), keyed=False))
+            return f"{name} AS ({start} UNION {more})"
+        select = self._select(Scope().inside())
+        self._named.append(select.source._replace(alias=name))
+        return f"{name} AS {dice.choice(['', '', '', 'MATERIALIZED ', 'NOT MATERIALIZED '])}({select.text})"
+
+    # ---- FROM and WHERE --------------------------------------------------------------------------
+
+    def _relation(self, scope: Scope) -> tuple[str, Source]:
+        dice = self._dice
+        named = [source for source in self._named if source.rows <= scope.budget]
+        if named and dice.chance(55):
+            source, alias = dice.choice(named), self._alias()
+            return f"{source.alias} {alias}", source._replace(alias=alias)
+        if scope.depth < _DEPTH_MAX and dice.chance(18):
+            select = self._select(scope.inside())
+            return f"({select.text}) {select.source.alias}", select.source
+        source = self._stored(scope.budget)
+        if dice.chance(4):
+            one, other = (self._slots.mark(Slot("int4", source.table, "id")) for _ in range(2))
+            made = [f"(VALUES ({one}), ({other}), (1))", f"unnest(ARRAY[{one}, {other}, 2])", "generate_series(0, 5)"]
+            return f"{dice.choice(made)} {source.alias} (id)", source._replace(rows=6, columns=("id",), keyed=False)
+        return f"{source.table.name}{dice.maybe(12, '_view')} {source.alias}", source
+
+    def _body(self, scope: Scope) -> Body:
+        dice = self._dice
+        text, first = self._relation(scope)
+        body, tests = Body(text, [first], first.rows), []
+        for _ in range(dice.choices(range(5), [50, 32, 12, 4, 2] if scope.depth == 0 else [76, 20, 4, 0, 0])[0]):
+            body = self._joined(body, scope, tests)
+        count = dice.choices(range(4), [50, 42, 8, 0] if scope.depth else [22, 58, 17, 3])[0]
+        tests += [self._condition(body, scope) for _ in range(count)]
+        if scope.outer:
+            operator = dice.choice(["="] * 8 + ["<", ">=", "<>"])
+            tests.append(self._conditions.between(dice.choice(scope.outer), dice.choice(body.sources), operator))
+        where = f" WHERE {' AND '.join(dice.sample(tests, len(tests)))}" if tests else ""
+        return body._replace(text=f"FROM {body.text}{where}")
+
+    def _joined(self, body: Body, scope: Scope, tests: list[str]) -> Body:
+        """The body with one relation more. Conditions that belong in WHERE are added to `tests`."""
+        dice, conditions, left = self._dice, self._conditions, self._dice.choice(body.sources)
+        kind = dice.choices(["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "CROSS JOIN"], [45, 35, 7, 7, 6])[0]
+        if kind in ("JOIN", "LEFT JOIN") and self._may_nest(body, scope) and dice.chance(15):
+            inside = scope.inside(body.rows, [left])
+            select = self._select(inside._replace(budget=min(inside.budget, _JOINED_MAX * 2 // max(body.rows, 1))))
+            on = conditions.some(select.source) if dice.chance(20) else "true"
+            text = f"{body.text} {kind} LATERAL ({select.text}) {select.source.alias} ON {on}"
+            return Body(text, [*body.sources, select.source], body.rows * max(select.source.rows // 4, 1))
+        text, right = self._relation(scope._replace(outer=()))
+        added, pairs = [right], body.rows * right.rows
+        if right.keyed and dice.chance(8):  # a join in parentheses
+            far = self._stored(scope.budget)
+            on = f"{far.alias}.id = {right.alias}.{conditions.column(right, NUMBERS)}"
+            text = f"({text} {dice.choice(['JOIN', 'LEFT JOIN'])} {far.table.name} {far.alias} ON {on})"
+            added.append(far)
+        is_small = pairs <= min(_JOINED_MAX, scope.budget)
+        if is_small and (not right.keyed or dice.chance(60)):
+            on, rows = self._loosely(left, right, hashable=kind == "FULL JOIN"), max(pairs // 3, body.rows, right.rows)
+        elif right.keyed and (len(body.sources) > 1 or not left.keyed or dice.chance(65)):
+            on, rows = f"{right.alias}.id = {left.alias}.{conditions.column(left, NUMBERS)}", body.rows
+        elif left.keyed and len(body.sources) == 1:
+            on, rows = f"{left.alias}.id = {right.alias}.{conditions.column(right, NUMBERS)}", body.rows + right.rows
+        else:
+            return body
+        joined = Body("", [*body.sources, *added], rows + right.rows * (kind in ("RIGHT JOIN", "FULL JOIN")))
+        if dice.chance(20):
+            on += f" AND {conditions.between(dice.choice(body.sources), right, dice.choice(['=', '=', '<', '<>']))}"
+        if dice.chance(30):
+            plain = kind == "FULL JOIN" or dice.chance(85)
+            more = conditions.some(dice.choice([left, right, right])) if plain else self._condition(joined, scope)
+            on += f" AND {more}"
+        if kind == "CROSS JOIN" and is_small:
+            tests.append(on)
+            return joined._replace(text=f"{body.text} CROSS JOIN {text}", rows=max(pairs, joined.rows))
+        return joined._replace(text=f"{body.text} {kind.removeprefix('CROSS ')} {text} ON {on}")
+
+    def _loosely(self, left: Source, right: Source, *, hashable: bool) -> str:
+        """The condition of a join that may give many rows for each."""
+        dice, between = self._dice, self._conditions.between
+        if hashable or dice.chance(78):
+            return between(left, right)
+        one, other = between(left, right), between(left, right)
+        common = f"({one} AND {self._conditions.some(left)} OR {one} AND {self._conditions.some(right)})"
+        unequal = between(left, right, dice.choice(["<", ">=", "IS NOT DISTINCT FROM"]))
+        return dice.choice([f"({one} OR {other})", common, unequal, unequal])
+
+    def _may_nest(self, body: Body, scope: Scope) -> bool:
+        return scope.depth < _DEPTH_MAX and body.rows * max(len(self._schema.tables[-1].rows), 10) <= scope.budget
+
+    def _condition(self, body: Body, scope: Scope) -> str:
+        dice, source = self._dice, self._dice.choice(body.sources)
+        if scope.depth < _DEPTH_MAX and dice.chance(20):
+            test = self._subquery_test(source, body, scope)
+            return f"({test} OR {self._conditions.some(source)})" if dice.chance(12) else test
+        if len(body.sources) > 1 and dice.chance(10):
+            return f"({self._conditions.some(source)} OR {self._conditions.some(dice.choice(body.sources))})"
+        return self._conditions.some(source)
+
+    # ---- subqueries ------------------------------------------------------------------------------
+
+    def _subquery_test(self, source: Source, body: Body, scope: Scope) -> str:
+        dice = self._dice
+        correlated = self._may_nest(body, scope) and dice.chance(55)
+        inside = scope.inside(body.rows, [source]) if correlated else scope.inside()
+        inner = self._body(inside)
+        ours, theirs = self._conditions.partners(source, inner.sources[0])
+        if dice.chance(50):
+            theirs, ours = self._conditions.partners(inner.sources[0], source)
+        if correlated and dice.chance(60):
+            return f"{dice.maybe(40, 'NOT ')}EXISTS (SELECT 1 {inner.text}{dice.maybe(8, ' LIMIT 1')})"
+        first = f"SELECT {theirs} {inner.text} ORDER BY 1{dice.maybe(50, ' DESC')}"
+        more, others = self._conditions.partners(source, inner.sources[-1])
+        forms = {
+            f"{ours} IN (SELECT {dice.maybe(10, 'DISTINCT ')}{theirs} {inner.text})": 40,
+            f"{ours} IN ({first} LIMIT 3)": 6,
+            f"{ours} IN (SELECT {theirs} {inner.text} GROUP BY 1 HAVING count(*) > 1)": 5,
+            f"{ours} NOT IN (SELECT {theirs} {inner.text})": 12,
+            f"({ours}, {more}) {dice.maybe(25, 'NOT ')}IN (SELECT {theirs}, {others} {inner.text})": 7,
+            f"{ours} {dice.choice(['< ANY', '>= ALL', '= ALL'])} (SELECT {theirs} {inner.text})": 5,
+            f"{ours} = ANY (ARRAY(SELECT {theirs} {inner.text}))": 4,
+            f"{ours} {dice.choice(['=', '=', '<', '>='])} ({first} LIMIT 1)": 16,
+            f"(SELECT count(*) {inner.text}) {dice.choice(['= 0', '> 1'])}": 5,
+        }
+        return dice.choices(list(forms), list(forms.values()))[0]
+
+    def _subquery_value(self, body: Body, scope: Scope) -> str:
+        """A number."""
+        dice = self._dice
+        inner = self._body(scope.inside(body.rows, [dice.choice(body.sources)] * dice.chance(85)))
+        source = inner.sources[0]
+        value = f"{source.alias}.{self._conditions.column(source, NUMBERS)}"
+        keys = [key.operand.of(source.alias) + key.direction() for key in self._conditions.order(source)]
+        first = f"(SELECT {value} {inner.text} ORDER BY {', '.join(keys)}, 1 LIMIT 1)"
+        total = f"(SELECT {dice.choice(['count', 'min', 'max', 'sum'])}({value}) {inner.text})"
+        return dice.choice([first, total, total, f"CASE WHEN EXISTS (SELECT {inner.text}) THEN 1 ELSE 0 END"])
+
+    # ---- select lists ----------------------------------------------------------------------------
+
+    def _select(self, scope: Scope) -> Select:
+        """A query. One of its columns at least is a number, so that it can be joined with anything."""
+        kinds = [self._plain, self._grouped, self._totals, self._distinct, self._windowed, self._combined]
+        return self._dice.choices(kinds, [56, 13, 8, 8, 6, 9])[0](scope)
+
+    def _outputs(self, body: Body, most: int) -> dict[str, str]:
+        dice, main = self._dice, body.sources[0]
+        number = self._conditions.column(main, NUMBERS)
+        outputs = {str(number): f"{main.alias}.{number}"}
+        for source in dice.choices(body.sources, k=dice.randint(0, most)):
+            name = str(self._conditions.column(source))
+            outputs.setdefault(name, f"{source.alias}.{name}")
+        return outputs
+
+    def _made(self, outputs: dict[str, str], rest: str, body: Body, *, start: str = "", keyed: bool = False) -> Select:
+        listed = ", ".join(f"{value} AS {name}" for name, value in outputs.items())
+        source = Source(self._alias(), body.sources[0].table, body.rows, tuple(outputs), keyed)
+        return Select(f"SELECT {start}{listed} {rest}", source)
+
+    def _limit(self, table: Table) -> str:
+        dice = self._dice
+        count, skipped = (self._slots.mark(Slot("int8", table, "id", "count", nulls=1)) for _ in range(2))
+        limit = dice.choices([f" LIMIT {count}", " LIMIT 1", " FETCH FIRST 3 ROWS WITH TIES", ""], [65, 12, 5, 18])[0]
+        return dice.maybe(20, f" OFFSET {skipped}") + limit
+
+    def _sorted(self, select: Select, keys: Sequence[str]) -> Select:
+        text = f"{select.text} ORDER BY {', '.join(keys)}{self._limit(select.source.table)}"
+        return Select(text, select.source, ordered=True)
+
+    def _sorted_by_all(self, select: Select, percent: int, first: int = 0) -> Select:
+        """At times in the order of all its columns. The `first` of them come before the others."""
+        dice, numbers = self._dice, range(1, len(select.source.columns) + 1)
+        places = [*numbers[:first], *dice.sample(numbers[first:], len(numbers) - first)]
+        way = dice.choice(["", "", " DESC", " DESC", " NULLS FIRST"])
+        return self._sorted(select, [f"{place}{way}" for place in places]) if dice.chance(percent) else select
+
+    def _plain(self, scope: Scope) -> Select:
+        dice, body = self._dice, self._body(scope)
+        main, outputs = body.sources[0], self._outputs(body, 6 if scope.depth else 3)
+        if main.keyed and dice.chance(70):
+            outputs["id"] = f"{main.alias}.id"
+        keyed = len(body.sources) == 1 and main.keyed and "id" in outputs
+        if dice.chance(15):  # an outer join above must make NULL of these too
+            number = next(iter(outputs.values()))
+            outputs["a"] = dice.choice(["1", f"coalesce({number}, 1)", f"{number} + 1", f"({number} IS NULL)::int"])
+        if self._may_nest(body, scope) and dice.chance(14):
+            outputs["b"] = self._subquery_value(body, scope)
+        if "l" in main.columns and dice.chance(2):
+            return self._made(outputs | {"s": f"unnest({main.alias}.l)"}, body.text, body._replace(rows=body.rows * 2))
+        if not dice.chance(35 if scope.depth else 60):
+            return self._made(outputs, body.text, body, keyed=keyed)
+        leading = main if dice.chance(75) else dice.choice(body.sources)
+        order = self._conditions.order(leading)
+        keys = [key.operand.of(leading.alias) + key.direction() for key in order]
+        way = " DESC" * (order[-1].descending != dice.chance(20))
+        if scope.depth == 0 and dice.chance(20):  # the ties look alike
+            outputs, keyed = {f"c{n}": key.operand.of(leading.alias) for n, key in enumerate(order)}, False
+        elif all(source.keyed for source in body.sources):
+            keys += [f"{source.alias}.id{way}" for source in (leading, *body.sources)]
+        else:
+            keys += [f"{place + 1}{way}" for place in range(len(outputs))]
+        return self._sorted(self._made(outputs, body.text, body, keyed=keyed), list(dict.fromkeys(keys)))
+
+    def _aggregates(self, body: Body, taken: Sequence[str]) -> dict[str, str]:
+        dice, source = self._dice, self._dice.choice(body.sources)
+        number = f"{source.alias}.{self._conditions.column(source, NUMBERS)}"
+        filtered = f"count(*) FILTER (WHERE {self._conditions.some(source)})"
+        totals = ["count(*)", "count(*)", f"count({number})", f"count(DISTINCT {number})", f"sum({number})", filtered]
+        name = next(name for name in ("b", "k", "n", "r", "s") if name not in taken)
+        return {name: dice.choice(totals)} | {n: v for n, v in self._extremes(source, 0).items() if n not in taken}
+
+    def _extremes(self, source: Source, least: int) -> dict[str, str]:
+        dice, conditions = self._dice, self._conditions
+        names = [conditions.order(source)[0].operand.column for _ in range(dice.randint(least, 2))]
+        usable = [name for name in names if TYPES[name] in (*NUMBERS, *TEXTS, *TIMES)]
+        return {name: f"{dice.choice(['min', 'max'])}({source.alias}.{name})" for name in usable}
+
+    def _totals(self, scope: Scope) -> Select:
+        dice, body = self._dice, self._body(scope)
+        outputs = self._extremes(body.sources[0], 1)
+        suffices = any(TYPES[name] in NUMBERS for name in outputs) if scope.depth else bool(outputs)
+        if not suffices or dice.chance(25):
+            outputs |= self._aggregates(body, list(outputs))
+        return self._made(outputs, body.text, body._replace(rows=1))
+
+    def _grouped(self, scope: Scope) -> Select:
+        dice, body = self._dice, self._body(scope)
+        source = body.sources[0] if dice.chance(70) else dice.choice(body.sources)
+        names = [key.operand.column for key in self._conditions.order(source) if key.operand.column in ORDERED]
+        keys = {name: f"{source.alias}.{name}" for name in names} or self._outputs(body, 1)
+        listed = ", ".join(keys.values())
+        grouping = f"ROLLUP ({listed})" if dice.chance(6) else listed
+        one = PLAIN[next(iter(keys))]
+        tests = ["count(*) > 1", f"{next(iter(keys.values()))} >= {self._conditions.value(source, one, 'low')}"]
+        rest = f"{body.text} GROUP BY {grouping}{dice.maybe(20, f' HAVING {dice.choice(tests)}')}"
+        select = self._made(keys | self._aggregates(body, list(keys)), rest, body)
+        return self._sorted_by_all(select, 25 if scope.depth else 60, len(keys) * dice.chance(80))
+
+    def _distinct(self, scope: Scope) -> Select:
+        dice, body = self._dice, self._body(scope)
+        outputs = self._outputs(body, 2)
+        if dice.chance(60):
+            return self._sorted_by_all(self._made(outputs, body.text, body, start="DISTINCT "), 50)
+        select = self._made(outputs, body.text, body, start=f"DISTINCT ON ({next(iter(outputs.values()))}) ")
+        return self._sorted_by_all(select, 100, 1)
+
+    def _windowed(self, scope: Scope) -> Select:
+        dice, body = self._dice, self._body(scope)
+        outputs, source = self._outputs(body, 3), body.sources[0]
+        keys = [key.operand.of(source.alias) + key.direction() for key in self._conditions.order(source)]
+        calls = ["rank()", "dense_rank()", "count(*)", f"sum({next(iter(outputs.values()))})"]
+        if all(one.keyed for one in body.sources) and dice.chance(60):
+            keys += [f"{one.alias}.id" for one in body.sources]
+            calls = ["row_number()", "row_number()", f"lag({source.alias}.id)"]
+        partition = dice.maybe(75, f"PARTITION BY {dice.choice(list(outputs.values()))} ")
+        outputs["b"] = f"{dice.choice(calls)} OVER ({partition}ORDER BY {', '.join(keys)})"
+        return self._sorted_by_all(self._made(outputs, body.text, body), 30)
+
+    def _combined(self, scope: Scope) -> Select:
+        dice, inside = self._dice, scope._replace(depth=max(scope.depth, 1))
+        one, other = self._body(inside), self._body(inside)
+        outputs, source = self._outputs(one, 3), other.sources[0]
+        partners = {}
+        for name in list(outputs):
+            is_same = name in source.columns and dice.chance(80)
+            if partner := name if is_same else self._conditions.column(source, family(TYPES[name])):
+                partners[name] = f"{source.alias}.{partner}"
+            else:
+                del outputs[name]
+        word = dice.choice(["UNION ALL"] * 6 + ["UNION", "UNION", "INTERSECT", "EXCEPT", "EXCEPT ALL"])
+        rest = f"{one.text} {word} {self._made(partners, other.text, other).text}"
+        return self._sorted_by_all(self._made(outputs, rest, one._replace(rows=one.rows + other.rows)), 40)
+
+    def _nearest(self) -> Select:
+        tables = [t for t in self._schema.tables if any(index.method == "gist" for index in t.indexes)]
+        table = self._dice.choice(tables or self._schema.tables)
+        source = Source(self._alias(), table, len(table.rows))
+        where = self._dice.maybe(40, f" WHERE {self._conditions.some(source)}")
+        select = Select(f"SELECT id FROM {table.name} {source.alias}{where}", source)
+        return self._sorted(select, [f"p <-> {self._slots.mark(Slot('point', table, 'p'))}", "id"])
+
+    # ---- changes ---------------------------------------------------------------------------------
+
+    def change(self, scope: Scope, shift: int) -> str:
+        """An UPDATE or a DELETE. New ids are the old ones plus `shift`."""
+        dice, conditions, target = self._dice, self._conditions, self._stored(scope.budget)
+        name = f"{target.table.name} {target.alias}"
+        tests = [self._condition(Body("", [target], target.rows), scope) for _ in range(dice.choice([1, 1, 2]))]
+        if target.rows > 200:  # writing is slow, and adds nothing
+            tests.append(f"{target.alias}.id % 16 = 3")
+        joined = ""
+        if dice.chance(25):
+            other = self._stored(_JOINED_MAX // max(target.rows, 1))
+            joined = f"{other.table.name} {other.alias}"
+            tests += [conditions.between(other, target), *([conditions.some(other)] * dice.chance(50))]
+        end = f"WHERE {' AND '.join(tests)} RETURNING {target.alias}.*"
+        if dice.chance(35):
+            return f"DELETE FROM {name} {joined and f'USING {joined} '}{end}"
+        column = dice.choice([name for name in (*self._schema.favourites, "id") if name != "k"])
+        value = self._slots.mark(Slot(TYPES[column], target.table, column, nulls=0))
+        if TYPES[column] in NUMBERS and (column == "id" or dice.chance(50)):
+            value = f"{target.alias}.{column} + {shift if column == 'id' else 1}"
+        return f"UPDATE {name} SET {column} = {value} {joined and f'FROM {joined} '}{end}"
+
+    def own_writes(self) -> list[str]:
+        """Changes for a transaction to make before its query."""
+        dice, writes = self._dice, []
+        for table in self._schema.tables[:2]:
+            rows = [row | {"id": 5000 + n, "k": None} for n, row in enumerate(dice.some(table.rows, 4))]
+            writes += [f"INSERT INTO {table.name} VALUES {', '.join(map(values_of, rows))}"] * dice.chance(60)
+        return [*writes, self.change(Scope(depth=_DEPTH_MAX), shift=10_000)]
