@@ -30,7 +30,7 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "keys telemetry",
+    "": "json_texts keys telemetry",
     "adapters": "blocking clock",
     "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
@@ -49,6 +49,7 @@ COMPILED: Final = {
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",
     "sql.functions": "context draws",
+    "sql.functions.json": "writers",
     "sql.remote": "catalog numbers paged_scan scope service session transaction",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance names outcome process session state",
@@ -57,7 +58,7 @@ COMPILED: Final = {
     "sql.session.settings": "values",
     "sql.session.transaction": "commit",
     "sql.types": "cells integers",
-    "sql.types.json": "jsonb stored_text",
+    "sql.types.json": "jsonb stored_text tree_text",
     "storage": "gaps mvcc newest_cache version_scan",
     "storage.rocksdb": "engine memory snapshot walk",
     "storage.rows": "fields packing rowcodec",

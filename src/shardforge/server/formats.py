@@ -10,6 +10,7 @@ from shardforge.errors import NetworkError, QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.registry import (
     input_function,
@@ -50,7 +51,7 @@ IN_PIECES: dict[Encoder, tuple[bytes, Encoder]] = {str.encode: (b"", str.encode)
 """Encoders whose bytes for a large value are those of its pieces, one after the other, behind some that come first."""
 
 
-def encoder(type_oid: int, form: int, settings: Settings) -> Encoder:
+def encoder(type_oid: int, form: int, settings: TypeSettings) -> Encoder:
     """The function from a value of the type to its bytes."""
     if form == 1:
         return send_function(type_oid, settings)

@@ -28,7 +28,7 @@ from shardforge.sql.types.bits import bits_to_bytes, parse_bits
 from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
 from shardforge.sql.types.datetime.tokens import tokenize
 from shardforge.sql.types.json.codecs import ordered_object
-from shardforge.sql.types.json.trees import format_tree
+from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.values import Array
 from tests.golden.calls import Settings, context
 from tests.yields import Counting

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from typing import Any, Final, final
 
 from librt.strings import read_f64_le, read_i16_le, read_i32_le, read_i64_le
@@ -17,7 +18,7 @@ from mypy_extensions import i64
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
-from shardforge.storage.rows.valuecodec import alone, fixed
+from shardforge.storage.rows.valuecodec import LARGE_JSON, alone, fixed, jsonb_class
 from shardforge.storedtypes import kind_of
 
 Columns = Sequence[tuple[int, int]]
@@ -37,10 +38,12 @@ _BOOL: Final = 3
 _TEXT: Final = 4
 _FLOAT8: Final = 5
 _BYTES: Final = 6
-_OTHER: Final = 7
-_ABSENT: Final = 8
-_KEY: Final = 9
-_ROW: Final = 10
+_NUMERIC: Final = 7
+_JSONB: Final = 8
+_OTHER: Final = 9
+_ABSENT: Final = 10
+_KEY: Final = 11
+_ROW: Final = 12
 
 _KINDS: Final = {
     "int8": _INT8,
@@ -58,6 +61,8 @@ _KINDS: Final = {
     "enum": _FLOAT8,
     "uuid": _BYTES,
     "bytea": _BYTES,
+    "numeric": _NUMERIC,
+    "jsonb": _JSONB,
 }
 
 
@@ -98,7 +103,8 @@ class Field:
         """The fixed width; 0 for a variable one."""
         self.first: i64 = 0
         """Where the value begins, if that is the same in all rows; else 0."""
-        self.decode: Callable[[bytes], Any] = alone(oid).decode if kind == _OTHER else bytes
+        self.decode: Callable[[bytes], Any] = alone(oid).decode if kind in (_JSONB, _OTHER) else bytes
+        self._jsonb = jsonb_class()
 
     def is_null(self, row: bytes) -> bool:
         """Whether the null bitmap has the column."""
@@ -143,6 +149,10 @@ class Field:
         data = row[self.start(row) : self.end(row)]
         if kind == _TEXT:
             return sliced.decoded(data)
+        if kind == _NUMERIC:
+            return Decimal(data.decode())
+        if kind == _JSONB and 0 < len(data) <= LARGE_JSON:
+            return self._jsonb(None, data)
         return data if kind == _BYTES else self.decode(data)
 
     def holds(self, row: bytes, text: bytes) -> bool:

@@ -152,7 +152,7 @@ def _encode_lexemes(vector: Any) -> bytes:
 
 
 def _decode_lexemes(data: bytes) -> Sequence[tuple[str, tuple[int, ...]]]:
-    if len(data) <= _LARGE_JSON:
+    if len(data) <= LARGE_JSON:
         return frozen([(lexeme, tuple(places)) for lexeme, places in json.loads(data)])
     return frozen((lexeme, tuple(map(int, places))) for lexeme, places in json_tree(data))
 
@@ -184,23 +184,28 @@ def _json_text(tree: Any) -> str:
     raise AssertionError(f"a jsonb tree holds no {type(tree).__name__}")
 
 
-_LARGE_JSON: Final = 100_000
+LARGE_JSON: Final = 100_000
 """Bytes that are read in about a millisecond."""
 _parse_json: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, strict=False).decode
 
 
 def json_tree(data: bytes) -> Any:
     """The tree of stored JSON. Raises: ValueError."""
-    return _parse_json(data.decode()) if len(data) <= _LARGE_JSON else _Classes.long_json(sliced.decoded(data))
+    return _parse_json(data.decode()) if len(data) <= LARGE_JSON else _Classes.long_json(sliced.decoded(data))
 
 
 def _encode_jsonb(value: Any) -> bytes:
     return value.stored or sliced.encoded(_json_text(value.value))
 
 
+def jsonb_class() -> Callable[[Any, bytes], Any]:
+    """The maker of jsonb values; see `use_classes`."""
+    return _Classes.jsonb
+
+
 def _decode_jsonb(data: bytes) -> Any:
     """A long text is parsed at once: that yields, which not everybody who looks into a value may do."""
-    return _Classes.jsonb(None, data) if 0 < len(data) <= _LARGE_JSON else _Classes.jsonb(json_tree(data), b"")
+    return _Classes.jsonb(None, data) if 0 < len(data) <= LARGE_JSON else _Classes.jsonb(json_tree(data), b"")
 
 
 def _encode_points(points: Any, head: bytes = b"") -> bytes:

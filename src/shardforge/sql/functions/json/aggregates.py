@@ -45,7 +45,7 @@ def _json_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImpleme
     spread = types.is_array(oid) or oid == oids.RECORD or types.is_row_type(oid)
 
     def step(state: _State, value: Any) -> _State:
-        state.add("null" if value is None else write(state.settings, value))
+        state.add(write(state.settings, value))
         return state
 
     def final(state: _State) -> str | None:
@@ -77,8 +77,7 @@ def _json_object_agg(arg_types: tuple[int, ...], _result_type: int) -> Aggregate
         if key is None:
             raise _null_key("field name must not be null")
         name = quote(key_text(state.settings, key_type, key))
-        item = "null" if value is None else write(state.settings, value)
-        state.add(f"{name} : {item}")
+        state.add(f"{name} : {write(state.settings, value)}")
         return state
 
     def final(state: _State) -> str | None:

@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.json.trees import format_tree
+from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.values import Array, Jsonb, JsonTree
 

@@ -15,9 +15,10 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import each
+from shardforge.scheduler.yielding import ROWS, each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.contrib import hstore
+from shardforge.sql.functions.json.writers import RecordWriter, ValueWriter, Writer, members_text
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
@@ -30,7 +31,6 @@ from shardforge.sql.types.json.long_trees import json_key_order, list_of
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
 from shardforge.telemetry import COMPILED
 
-Writer = Callable[[TypeSettings, Any], str]
 Builder = Callable[[TypeSettings, Any], JsonTree]
 
 _NUMBERS = frozenset((oids.INT2, oids.INT4, oids.INT8, oids.FLOAT4, oids.FLOAT8, oids.NUMERIC))
@@ -69,21 +69,21 @@ def plain_text(oid: int) -> Writer:
     return lambda settings, value: types.output_function(oid, settings)(value)
 
 
-@lru_cache(maxsize=512)
 def json_writer(oid: int) -> Writer:
-    """The function that writes a non-null value of a type as JSON text."""
-    if oid == oids.BOOL:
-        return lambda _settings, value: "true" if value else "false"
-    if oid in _INTEGERS:
-        return lambda _settings, value: f"{value:d}"
+    """The function that writes a value of a type, or NULL, as JSON text."""
+    return _value_writer(oid).text
+
+
+@lru_cache(maxsize=512)
+def _value_writer(oid: int) -> ValueWriter:
+    return ValueWriter(oid, _general_writer(oid))
+
+
+def _general_writer(oid: int) -> Writer:
     if oid in _NUMBERS:
         return _number_writer(oid)
-    if oid in _TEXTS:
-        return lambda _settings, value: quote(value)
     if oid == oids.JSON:
         return lambda _settings, value: str(value)
-    if oid == oids.JSONB:
-        return lambda _settings, value: value.text()
     if oid == oids.HSTORE:  # as its cast has it
         return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
@@ -109,14 +109,10 @@ def _number_writer(oid: int) -> Writer:
     return write
 
 
-def _write_item(write: Writer, settings: TypeSettings, value: Any) -> str:
-    return "null" if value is None else write(settings, value)
-
-
 def _write_array(write: Writer, settings: TypeSettings, value: Array, separator: str) -> str:
     if not value.dims:
         return "[]"
-    texts = frozen("null" if item is None else write(settings, item) for item in each(value.elements))
+    texts = frozen(write(settings, item) for item in each(value.elements))
     return sliced.enclosed(
         "[", _folded(texts, value.dims, lambda some: sliced.enclosed("[", some, ",", "]")), separator, "]"
     )
@@ -134,18 +130,13 @@ def _write_record(settings: TypeSettings, value: Any) -> str:
 
 
 @lru_cache(maxsize=256)
-def _field_writers(names: tuple[str, ...], field_types: tuple[int, ...]) -> list[tuple[str, Writer]]:
-    """The text before each field of a record, and the writer of its value."""
-    return [(f"{quote(name)}:", json_writer(oid)) for name, oid in zip(names, field_types, strict=True)]
+def _record_writer(names: tuple[str, ...], field_types: tuple[int, ...]) -> RecordWriter:
+    return RecordWriter(names, [_value_writer(oid) for oid in field_types])
 
 
 def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
     assert isinstance(value, Record), "rows that reach JSON know their fields"
-    fields = [
-        name + ("null" if item is None else write(settings, item))
-        for (name, write), item in zip(_field_writers(value.names, value.types), value, strict=True)
-    ]
-    return sliced.enclosed("{", fields, separator, "}")
+    return _record_writer(value.names, value.types).text(settings, value, separator)
 
 
 @lru_cache(maxsize=512)
@@ -278,11 +269,13 @@ def _even(name: str, count: int) -> None:
 @implements("json_build_object", context=True, typed=True)
 def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
     """A json object of alternating keys and values."""
-    writers = [json_writer(oid) for oid in each(arg_types)]
+    writers = [_value_writer(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> str:
         _even("json_build_object", len(values))
         settings, parts = ctx.settings, []
+        if len(values) <= ROWS and (text := members_text(writers, settings, values)) is not None:
+            return text
         for at in each(range(0, len(values), 2)):
             if values[at] is None:
                 raise QueryError(
@@ -291,7 +284,7 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
                     hint="Object keys should be text.",
                 )
             key, item = quote(key_text(settings, arg_types[at], values[at])), values[at + 1]
-            parts.append(f"{key} : {'null' if item is None else writers[at + 1](settings, item)}")
+            parts.append(f"{key} : {writers[at + 1].text(settings, item)}")
         return sliced.enclosed("{", parts, ", ", "}")
 
     return call
@@ -326,7 +319,7 @@ def json_build_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[
     writers = [json_writer(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> str:
-        parts = [_write_item(write, ctx.settings, value) for write, value in zip(writers, each(values), strict=True)]
+        parts = [write(ctx.settings, value) for write, value in zip(writers, each(values), strict=True)]
         return sliced.enclosed("[", parts, ", ", "]")
 
     return call

@@ -22,7 +22,7 @@ from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.json.text import Node, scan
-from shardforge.sql.types.json.trees import format_tree
+from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
 

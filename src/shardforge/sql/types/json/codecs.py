@@ -2,7 +2,7 @@
 
 json is validated and kept as typed. jsonb is a tree: object keys by length then bytes with the last duplicate
 kept, numbers as Decimal with their scale (1e5 is 100000, as numeric reads it), no \\u0000. Trees are built by
-`parse_tree` and written by `trees.format_tree`; a tree in a Jsonb is never changed.
+`parse_tree` and written by `tree_text.format_tree`; a tree in a Jsonb is never changed.
 Source: PostgreSQL 15, section 8.14.
 """
 
@@ -67,7 +67,8 @@ def ordered_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         return object_of(LongList(deque(equal, 1)[0] for _, equal in groupby(ordered, itemgetter(0))))
     found = dict(pairs)
     if len(found) > 1:
-        return {key: found[key] for key in sorted(found, key=json_key_order)}
+        keys = sorted(sorted(found), key=len) if all(map(str.isascii, found)) else sorted(found, key=json_key_order)
+        return {key: found[key] for key in keys}
     return found
 
 

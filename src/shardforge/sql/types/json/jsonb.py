@@ -12,7 +12,8 @@ import msgspec
 
 from shardforge.sql.types.json import stored_text
 from shardforge.sql.types.json.patterns import Pattern, pattern_of
-from shardforge.sql.types.json.trees import JsonTree, format_tree, order_key
+from shardforge.sql.types.json.tree_text import format_tree
+from shardforge.sql.types.json.trees import JsonTree, order_key
 from shardforge.storage.rows.fields import unreadable
 from shardforge.storage.rows.valuecodec import json_tree
 from shardforge.telemetry import COMPILED
@@ -82,7 +83,7 @@ class Jsonb:
     def unquoted(self) -> str | None:
         """The text that `->>` gives: a string without its quotes, and NULL for null."""
         stored = self.stored
-        if stored and stored[0] == 34 and b"\\" not in stored:
+        if stored and stored[0] == 34 and stored.find(b"\\") < 0:
             return stored[1:-1].decode()
         if stored and stored[0] != 34:
             return None if stored == b"null" else self.text()
@@ -96,7 +97,7 @@ class Jsonb:
             pattern = part._pattern = pattern_of(part.value)
         stored = self.stored
         for needle in pattern.needles:
-            if needle not in stored:
+            if stored.find(needle) < 0:
                 return False
         if pattern.members is None:
             return None

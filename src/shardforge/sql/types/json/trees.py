@@ -1,4 +1,4 @@
-"""The trees of jsonb values: their text, and their order. PURE.
+"""The trees of jsonb values: their members, and their order. PURE.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonb_util.c (compareJsonbContainers).
 """
@@ -8,14 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from itertools import chain
-from json.encoder import encode_basestring
 from typing import Any, TypeAlias
 
-from shardforge.json_texts import json_string
-from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.sliced import STRETCH
-from shardforge.scheduler.yielding import ROWS, each, yield_point
+from shardforge.scheduler.yielding import ROWS, each
 from shardforge.sql.types.json.long_trees import is_long
 
 JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
@@ -58,26 +54,3 @@ def order_key(tree: JsonTree) -> Sequence[Any]:
     if isinstance(tree, list) and not tree:
         return (-1,)  # a historic quirk of PostgreSQL: below null
     return frozen(_key_parts(tree))
-
-
-def format_tree(tree: JsonTree) -> str:
-    """The text of a jsonb tree."""
-    if isinstance(tree, str):
-        return encode_basestring(tree) if len(tree) <= STRETCH else json_string(tree)
-    if tree is None:
-        return "null"
-    if tree is True:
-        return "true"
-    if tree is False:
-        return "false"
-    if isinstance(tree, Decimal):
-        return format(tree, "f")
-    yield_point()
-    if isinstance(tree, dict):
-        if len(tree) <= ROWS:
-            return sliced.enclosed("{", [f"{json_string(k)}: {format_tree(v)}" for k, v in tree.items()], ", ", "}")
-        return sliced.enclosed(
-            "{", frozen(f"{json_string(k)}: {format_tree(v)}" for k, v in members_of(tree)), ", ", "}"
-        )
-    items = list(map(format_tree, tree)) if len(tree) <= ROWS else frozen(map(format_tree, each(tree)))
-    return sliced.enclosed("[", items, ", ", "]")
