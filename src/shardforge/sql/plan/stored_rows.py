@@ -210,8 +210,6 @@ class _Rewriter:
         return value
 
     def _scan(self, scan: nodes.TableScan, needed: set[ColumnId], *, kept: bool) -> _Carrying:
-        if getattr(scan, "index_only", False):
-            return _Carrying(scan, {})
         attnum_of = dict(zip(scan.columns, scan.attnums, strict=True))
         stored = {column: attnum for column, attnum in attnum_of.items() if attnum > 0}
         if len(stored.keys() - needed) < CARRIED_MIN or scan.index_only or min(scan.attnums) < 0:
