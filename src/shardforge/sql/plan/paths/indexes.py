@@ -125,6 +125,9 @@ class _IndexPaths:
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
         """The path through an ordered index."""
         index, numbers = self._index, self._places.of_index(self._index)
+        space = IndexSpace(self._table, index)
+        shard = _shard_terms(space, terms)
+        terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
         equal: list[Term] = []
         for number in numbers:
             match = next((term for term in terms if term.place == number and term.strategy == EQUAL), None)
@@ -134,8 +137,6 @@ class _IndexPaths:
         ranged = [term for term in terms if len(equal) < len(numbers) and term.place == numbers[len(equal)]]
         low = next((term for term in ranged if term.strategy > EQUAL), None)
         high = next((term for term in ranged if term.strategy < EQUAL), None)
-        space = IndexSpace(self._table, index)
-        shard = _shard_terms(space, terms)
         if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
             return
         complete = len(equal) == len(numbers)
