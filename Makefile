@@ -126,7 +126,7 @@ disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, besid
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
 
-plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about an hour
+plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about half an hour
 	$(RUNS)/bin/python -m tests.plans.compare --count 50000
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes

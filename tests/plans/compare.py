@@ -213,7 +213,7 @@ def main() -> int:
         parser.error("PostgreSQL's server programs are not installed")
     seeds = range(arguments.first, arguments.first - arguments.count // -QUERIES_PER_SEED)
     with beside_postgres() as (postgres, shardforge):
-        done = compare(postgres.dsn, shardforge.dsn, seeds, explain_every=4)
+        done = compare(postgres.dsn, shardforge.dsn, seeds, explain_every=2)
     counts = done.counts
     print(f"-- {counts.pop('queries')} queries, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))

@@ -166,7 +166,9 @@ class Queries:
     def _loosely(self, left: Source, right: Source, *, hashable: bool) -> str:
         """The condition of a join that may give many rows for each."""
         dice, between = self._dice, self._conditions.between
-        if hashable or dice.chance(78):
+        if hashable:  # PostgreSQL cannot hash a date beside a timestamp
+            return " = ".join(f"{side.alias}.{self._conditions.column(side, NUMBERS)}" for side in (left, right))
+        if dice.chance(78):
             return between(left, right)
         one, other = between(left, right), between(left, right)
         common = f"({one} AND {self._conditions.some(left)} OR {one} AND {self._conditions.some(right)})"
