@@ -142,7 +142,7 @@ class Graph:
 
     def _nearest_linked(self, query: Any, count: int, breadth: int) -> tuple[Any, Any]:
         if self._walks(breadth):
-            wishes: Any = faiss.SearchParametersHNSW()
+            wishes = faiss.SearchParametersHNSW()  # type: ignore[attr-defined, unused-ignore]
             wishes.efSearch = breadth
             scores, slots = self._hnsw.search(query, count, params=wishes)
             if slots[0, -1] >= 0:  # else the walk was caught, as among many equal vectors

@@ -165,9 +165,8 @@ class _IndexSearch:
                 vector = _over_input(node, vector)
             case nodes.HashJoin() | nodes.NestedLoop() | nodes.IndexJoin() if node.kind != "full":
                 name = "left" if walk.references(vector) <= set(node.left.columns) else "right"
-                if name == "right" and (
-                    node.kind != "inner" or isinstance(node, nodes.IndexJoin) or getattr(node, "lateral", ())
-                ):
+                lateral = isinstance(node, nodes.NestedLoop) and bool(node.lateral)
+                if name == "right" and (node.kind != "inner" or isinstance(node, nodes.IndexJoin) or lateral):
                     return None
             case nodes.Apply() | nodes.Parameter():
                 pass
