@@ -44,7 +44,11 @@ COMPILED: Final = {
     "shard": "application consensus log machine member peers pending proposals replica router weights",
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
-    "sql.execute": "access context row_reader rows scan_condition usage",
+    "sql.execute": (
+        "access accumulators aggregation apply context cursors distinct index_join joins merge_sort operators "
+        "ordering pairs read_ahead row_reader rows scan_condition scans sorting usage"
+    ),
+    "sql.execute.expressions": "common_forms",
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",
@@ -264,7 +268,7 @@ def _make_library(folder: Path, library: Path) -> None:
             )
         except SystemExit as error:
             errors = [line for line in said.getvalue().splitlines() if ": error: " in line]
-            raise RuntimeError(errors[0] if errors else said.getvalue()) from error
+            raise RuntimeError("\n".join(errors) if errors else said.getvalue()) from error
     gc.freeze()  # collecting what mypy has left would take seconds at the end of the process
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))

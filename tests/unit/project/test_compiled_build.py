@@ -133,7 +133,12 @@ def test_compiled_modules_name_no_attribute_that_is_a_word_of_c() -> None:
         assert node.attr not in {f"_{word}" for word in words.split()}, place
 
 
-def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
+def test_no_interpreted_class_derives_from_a_compiled_one_that_forbids_it() -> None:
+    open_ones = {
+        (place.partition(",")[0], node.name)
+        for place, node in nodes()[ast.ClassDef]
+        if any("allow_interpreted_subclasses=True" in ast.unparse(decorator) for decorator in node.decorator_list)
+    }
     compiled = set(hook().modules())
     for found in pkgutil.walk_packages(shardforge.__path__, "shardforge."):
         if found.name == "shardforge.__main__":
@@ -141,6 +146,7 @@ def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
         for name, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
             if cls.__module__ == found.name and found.name not in compiled:
                 natives = [b for b in cls.__mro__ if b.__module__ in compiled and is_native(b)]
+                natives = [base for base in natives if (base.__module__, base.__name__) not in open_ones]
                 assert not natives, f"{found.name}.{name} needs its module compiled"
 
 

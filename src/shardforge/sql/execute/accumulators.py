@@ -5,12 +5,13 @@ Aggregates with DISTINCT or ORDER BY, ordered-set and hypothetical-set ones coll
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
-from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row
@@ -31,17 +32,12 @@ _KEY = itemgetter(0)
 class Accumulator(Protocol):
     """One aggregate call, compiled. A state that is a MergeSort may be put on disk between two calls.
 
-    `account`: of what it collects; None where it `keeps_nothing`.
+    `account`: of what it collects.
     """
 
-    def begin(self, ctx: Any, account: Account | None) -> Any: ...
+    def begin(self, ctx: Any, account: Account) -> Any: ...
     def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any: ...
     def end(self, state: Any, ctx: Any) -> Any: ...
-
-
-def keeps_nothing(call: tree.AggregateCall) -> bool:
-    """Whether it takes rows as they come, and collects none."""
-    return not (call.distinct or call.order_by or call.direct_args)
 
 
 def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
@@ -68,33 +64,44 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     return _Plain(call, found, layout)
 
 
-class _CountRows:
+class ByRow(ABC):
+    """An accumulator that can take a batch of rows of many groups in one go."""
+
+    @abstractmethod
+    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
+        """Add each row to its group, whose states have this accumulator's at `place`."""
+
+
+class _CountRows(ByRow):
     """count(*)."""
 
-    def begin(self, ctx: Any, account: Account | None) -> int:
+    def begin(self, ctx: Any, account: Account) -> int:
         return 0
 
     def add(self, state: int, rows: Sequence[Row], ctx: Any) -> int:
         return state + len(rows)
 
+    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
+        for states in groups:
+            states[place] += 1
+
     def end(self, state: int, ctx: Any) -> int:
         return state
 
 
-class _OneArgument:
+class _OneArgument(ByRow):
     """A strict aggregate of one argument."""
 
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
         self._found = found
         self._values = values_function(call.args[0], layout)
 
-    def begin(self, ctx: Any, account: Account | None) -> Any:
+    def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init()
 
     def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any:
         step, many, values = self._found.step, self._found.many, self._values(rows, ctx)
-        if None in values:
-            values = [value for value in values if value is not None]
+        values = [value for value in values if value is not None]
         for part in parts(values):
             if many is not None:
                 state = many(state, part) if part else state
@@ -102,6 +109,15 @@ class _OneArgument:
             for value in part:
                 state = step(state, value)
         return state
+
+    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
+        step = self._found.step
+        for at, value in enumerate(self._values(rows, ctx)):
+            if at % ROWS == ROWS - 1:
+                yield_point()
+            if value is not None:
+                states = groups[at]
+                states[place] = step(states[place], value)
 
     def end(self, state: Any, ctx: Any) -> Any:
         return self._found.final(state)
@@ -115,7 +131,7 @@ class _Plain:
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         self._filter = compile_optional(call.filter, layout)
 
-    def begin(self, ctx: Any, account: Account | None) -> Any:
+    def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init(ctx.eval) if self._found.needs_context else self._found.init()
 
     def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any:
@@ -132,9 +148,8 @@ class _Plain:
         return self._found.final(state)
 
 
-def _collection(account: Account | None) -> MergeSort:
+def _collection(account: Account) -> MergeSort:
     """Collected rows: tuples that begin with what they are sorted by."""
-    assert account is not None, "it keeps them somewhere"
     return MergeSort(sort_by_first, _KEY, account.file)
 
 
@@ -174,7 +189,7 @@ class _Collected:
         self._filter = compile_optional(call.filter, layout)
         self._direct = _Direct(call, layout)
 
-    def begin(self, ctx: Any, account: Account | None) -> MergeSort:
+    def begin(self, ctx: Any, account: Account) -> MergeSort:
         return _collection(account)
 
     def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:
@@ -229,7 +244,7 @@ class _Hypothetical:
             for place, key in enumerate(call.order_by)
         ]
 
-    def begin(self, ctx: Any, account: Account | None) -> MergeSort:
+    def begin(self, ctx: Any, account: Account) -> MergeSort:
         return _collection(account)
 
     def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:

@@ -1,7 +1,8 @@
 """GROUP BY: rows fall into groups by hashed keys, each group has a state for each aggregate.
 
-A batch is first divided among its groups; then each aggregate takes a group's rows in one go. When there is no memory
-for more groups, the rows of new ones wait on disk, divided by their keys, until those in memory have ended.
+A batch is first divided among its groups; then each aggregate takes a group's rows in one go. Simple
+aggregates take the batch as it is, since most groups have few rows in it. When there is no memory for more groups,
+the rows of new ones wait on disk, divided by their keys, until those in memory have ended.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import each, parts, yield_point
+from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.accumulators import COLLECTED_BYTES, accumulator
+from shardforge.sql.execute.accumulators import COLLECTED_BYTES, ByRow, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.merge_sort import MergeSort
@@ -44,6 +45,7 @@ class Aggregate(Operator):
         self.keys = project_function(keys, source.layout)
         self.transforms = [sort_key(key.type) for key in keys]
         self.calls = [accumulator(call, source.layout) for call in calls]
+        self.by_row = [call for call in self.calls if isinstance(call, ByRow)]
         self.sets = [tuple(range(len(keys)))] if sets is None else [tuple(s) for s in sets]
         self._grouping = grouping
 
@@ -113,6 +115,29 @@ class _Groups:
 
     def add(self, batch: list[Row]) -> None:
         """Take rows."""
+        operator = self._operator
+        if self._places and not self._left_out and self._later is None and len(operator.by_row) == len(operator.calls):
+            self._add_by_row(batch)
+        else:
+            self._add_by_group(batch)
+        self._found = roomy(self._found)
+        if self._account.is_full:
+            self._make_room()
+
+    def _add_by_row(self, batch: list[Row]) -> None:
+        operator, run, known = self._operator, self._run, self._found.get
+        plain = not any(operator.transforms)
+        groups: list[list[Any]] = []
+        for values in operator.keys(batch, run):
+            if len(groups) % ROWS == ROWS - 1:
+                yield_point()
+            key = values if plain else self._identity(values)
+            group: Any = known(key)
+            groups.append(self._begin(key, values) if group is None else group[1])
+        for place, call in enumerate(operator.by_row):
+            call.add_to_each(groups, place, batch, run)
+
+    def _add_by_group(self, batch: list[Row]) -> None:
         found, calls, run = self._found, self._operator.calls, self._run
         late: list[Row] = []
         late_keys: list[Any] = []
@@ -132,17 +157,15 @@ class _Groups:
                 state = states[place] = call.add(state, rows, run)
                 if type(state) is MergeSort:
                     self._account.keep_bytes(COLLECTED_BYTES * (len(state.rows) - before))
-        self._found = roomy(found)
         if self._later is not None:
             self._later.add(late_keys, late)
-        if self._account.is_full:
-            self._make_room()
 
     def _divided(self, batch: list[Row]) -> dict[Any, tuple[Row, list[Row]]]:
         """Key -> (the keys' values, rows). Keys that are not in the set are NULL."""
         if not self._places:
             return {(): ((), batch)}
-        operator, divided = self._operator, defaultdict[Any, list[Row]](list)
+        operator = self._operator
+        divided: defaultdict[Any, list[Row]] = defaultdict(list)
         values = operator.keys(batch, self._run)
         if self._left_out:
             included = [place in self._places for place in range(operator.width)]

@@ -7,7 +7,8 @@
     finally:
         cursor.close()
 
-They are classes with coroutines because mypyc compiles no asynchronous generator.
+They are classes with coroutines because mypyc compiles no asynchronous generator. An interpreted class may
+derive from `Cursor` and `Staged`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, TypeVar
+
+from mypy_extensions import mypyc_attr
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Row
@@ -25,6 +28,7 @@ ALL_ROWS: Final = 1 << 50
 """The goal of a reader that will take every row. A larger goal means the same."""
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Cursor(ABC):
     """One execution of an operator. It evaluates nothing before the first `next`."""
 
@@ -111,6 +115,7 @@ class Rationed(Cursor):
         self._source.close()
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Staged(Cursor):
     """A cursor that waits for input now and then, and makes any number of batches of it without waiting."""
 

@@ -48,15 +48,6 @@ def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairi
     ]
 
 
-def kept_of(kind: str, left: Row, found: list[Row], nulls: Row) -> list[Row]:
-    """The output of an inner, left, semi or anti join for a left row, `found` being its joined rows."""
-    if kind == "inner":
-        return found
-    if kind == "left":
-        return found or [left + nulls]
-    return [left] if bool(found) is (kind == "semi") else []
-
-
 class _Met:
     """The rows of the right side of a full join that have met a partner."""
 

@@ -13,6 +13,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from mypy_extensions import mypyc_attr
+
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Operator(ABC):
     """A running node."""
 
@@ -86,6 +89,7 @@ def goal_of_left(goal: int, run: Run) -> int:
     return 1 if run.stops and goal < ALL_ROWS else goal
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Change(Operator):
     """INSERT, UPDATE or DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 

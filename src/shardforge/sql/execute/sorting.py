@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, parts, yield_point
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import (
@@ -22,12 +20,13 @@ from shardforge.sql.execute.expressions import (
 from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.ordering import order_of, put_in_order
+from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
+from shardforge.sql.execute.rows import project_function, values_function
 from shardforge.sql.types.registry import sort_key
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000
-"""A LIMIT up to this keeps a heap; beyond it everything is sorted."""
+"""A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
 
 
 class Descending:
@@ -50,44 +49,115 @@ class Descending:
 
 def order_key(key: tree.SortKey, layout: Layout) -> Function:
     """(row, ctx) -> what to sort by, NULLs in their place, ascending whatever the key's direction."""
-    function = compile_expression(key.expression, layout)
-    transform = sort_key(key.expression.type) if key.expression.type else None
-    null = (0,) if key.nulls_first else (2,)
-    descending = key.descending
-
-    def ordered(row: Any, ctx: Any) -> tuple[Any, ...]:
-        value = function(row, ctx)
-        if value is None:
-            return null
-        if transform is not None:
-            value = transform(value)
-        return (1, Descending(value) if descending else value)
-
-    return ordered
+    by = _SortKey(key, layout)
+    return lambda row, ctx: by.place(row, ctx)
 
 
 def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row], Any], None]:
     """Sorts rows in place, stably: one pass for each key, the last key first."""
-    passes: list[tuple[Function, Callable[[Any], Any] | None, bool, bool]] = []
-    for key in keys:
-        expression = key.expression
-        transform = sort_key(expression.type) if expression.type else None
-        passes.append((compile_expression(expression, layout), transform, key.descending, key.nulls_first))
+    passes = [_SortKey(key, layout) for key in reversed(keys)]
+    return lambda rows, ctx: _sort(passes, rows, ctx)
 
-    def sort(rows: list[Row], ctx: Any) -> None:
-        for function, transform, descending, nulls_first in reversed(passes):
-            by: list[Any] = Pile()
-            has_null = False
-            for part in parts(rows):
-                found = [function(row, ctx) for row in part]
-                has_null = has_null or None in found
-                by += found if transform is None else [None if v is None else transform(v) for v in found]
-            if has_null:
-                last = 0 if nulls_first != descending else 1
-                by = Pile((last,) if v is None else (1 - last, v) for v in each(by))
-            put_in_order(rows, order_of(by, descending=descending))
 
-    return sort
+def _sort(passes: list[_SortKey], rows: list[Row], ctx: Any) -> None:
+    for key in passes:
+        key.sort(rows, ctx)
+
+
+class _SortKey:
+    """One key of an order, compiled."""
+
+    def __init__(self, key: tree.SortKey, layout: Layout) -> None:
+        self._values = values_function(key.expression, layout)
+        self._value = compile_expression(key.expression, layout)
+        self._transform = sort_key(key.expression.type) if key.expression.type else None
+        self._descending = key.descending
+        self._nulls_first = key.nulls_first
+
+    def place(self, row: Any, ctx: Any) -> Any:
+        """See `order_key`."""
+        value = self._value(row, ctx)
+        if value is None:
+            return (0,) if self._nulls_first else (2,)
+        if self._transform is not None:
+            value = self._transform(value)
+        return (1, Descending(value) if self._descending else value)
+
+    def _comparable(self, rows: Sequence[Row], ctx: Any) -> list[Any]:
+        values, transform = self._values(rows, ctx), self._transform
+        if transform is None:
+            return values
+        return [None if value is None else transform(value) for part in parts(values) for value in part]
+
+    def sort(self, rows: list[Row], ctx: Any) -> None:
+        """Sort rows in place by this key alone, stably."""
+        few = len(rows) <= SLOW_AT_ONCE
+        by: list[Any] = [] if few else Pile()
+        has_null = False
+        for start in range(0, len(rows), SLOW_AT_ONCE):
+            found = self._comparable(rows[start : start + SLOW_AT_ONCE], ctx)
+            has_null = has_null or any(value is None for value in found)
+            by.extend(found)
+            yield_point()
+        if has_null:
+            last = 0 if self._nulls_first != self._descending else 1
+            for at in range(len(by)):
+                by[at] = (last,) if by[at] is None else (1 - last, by[at])
+                if at % SLOW_AT_ONCE == SLOW_AT_ONCE - 1:
+                    yield_point()
+        order = order_of(by, descending=self._descending)
+        if few:
+            rows[:] = [rows[at] for at in order]
+        else:
+            put_in_order(rows, order)
+
+    def not_behind(self, rows: list[Row], last: Row, ctx: Any) -> list[Row]:
+        """The rows that this key does not put behind `last`."""
+        bound, values, nulls_first = self._comparable([last], ctx)[0], self._comparable(rows, ctx), self._nulls_first
+        if bound is None:
+            return [row for at, row in enumerate(rows) if values[at] is None] if nulls_first else rows
+        kept: list[Row] = []
+        for at, value in enumerate(values):
+            if nulls_first if value is None else not (value < bound if self._descending else bound < value):
+                kept.append(rows[at])
+        return kept
+
+
+class _FirstRows:
+    """Finds the first rows of an order. The first key alone rules out most rows, and the others are sorted."""
+
+    def __init__(self, source: Operator, keys: Sequence[tree.SortKey]) -> None:
+        self._width = len(source.columns)
+        self._computed: Callable[[list[Row], Any], list[Row]] | None = None
+        """The keys' values, where they are no columns. They are added to the rows, so that each is computed once."""
+        layout = dict(source.layout)
+        if not all(isinstance(key.expression, tree.ColumnRef) for key in keys):
+            self._computed = project_function([key.expression for key in keys], layout)
+            layout = {ColumnId(place): self._width + place for place in range(len(keys))}
+            keys = [
+                tree.SortKey(tree.ColumnRef(ColumnId(place), key.expression.type), key.descending, key.nulls_first)
+                for place, key in enumerate(keys)
+            ]
+        self._passes = [_SortKey(key, layout) for key in reversed(keys)]
+
+    async def of(self, source: Cursor, wanted: int, run: Run) -> list[Row]:
+        """So many first rows of a cursor, equal ones as they came. It closes the cursor."""
+        best: list[Row] = []
+        last: Row | None = None
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
+                if self._computed is not None:
+                    batch = [row + values for row, values in zip(batch, self._computed(batch, run), strict=True)]
+                best += batch if last is None else self._passes[-1].not_behind(batch, last, run)
+                if len(best) > 2 * wanted:
+                    _sort(self._passes, best, run)
+                    del best[wanted:]
+                    last = best[-1] if best and self._passes else None
+                yield_point()
+        finally:
+            source.close()
+        _sort(self._passes, best, run)
+        return best[:wanted] if self._computed is None else [row[: self._width] for row in best[:wanted]]
 
 
 def compiled_top(top: tuple[Expression | None, Expression | None]) -> Top:
@@ -97,7 +167,7 @@ def compiled_top(top: tuple[Expression | None, Expression | None]) -> Top:
 
 def first_rows(top: Top, run: Run) -> int | None:
     """How many rows of a sort are wanted; None: all, or so many that they are all sorted."""
-    limit, offset = (None if e is None else e((), run) for e in top)
+    limit, offset = [None if count is None else count((), run) for count in top]
     if limit is None or limit < 0 or (offset or 0) < 0:
         return None
     total = int(limit) + int(offset or 0)
@@ -118,6 +188,7 @@ class Sort(Operator):
         self._sort = sorter(keys, source.layout)
         self._keys = [order_key(key, source.layout) for key in keys]
         self._top = None if top is None else compiled_top(top)
+        self._first = None if top is None else _FirstRows(source, keys)
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -128,34 +199,12 @@ class Sort(Operator):
     async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
         """The batches of one execution."""
         wanted = None if self._top is None else first_rows(self._top, run)
-        if wanted is not None:
-            return chunks(await self._first(run, wanted))
+        if wanted is not None and self._first is not None:
+            return chunks(await self._first.of(self._source.open(run), wanted, run))
         keys = self._keys
         found = MergeSort(lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in keys], account.file)
         await found.take(self._source.open(run), account)
         return found.ordered()
-
-    async def _first(self, run: Run, wanted: int) -> list[Row]:
-        """The first rows in order, equal ones as they came."""
-        keys = self._keys
-        best: list[tuple[tuple[Any, ...], int, Row]] = []
-        number = 0
-        source = self._source.open(run)
-        try:
-            while (batch := await source.next(ALL_ROWS)) is not None:
-                fresh = []
-                for row in batch:
-                    fresh.append((tuple([key(row, run) for key in keys]), number, row))
-                    number += 1
-                yield_point()
-                if len(best) == wanted:
-                    fresh = [item for item in fresh if best and item < best[-1]]
-                if fresh:  # no two have the same number, so rows are never compared
-                    best = list(islice(heapq.merge(each(best), sorted(fresh)), wanted))
-                yield_point()
-        finally:
-            source.close()
-        return [row for _, _, row in best]
 
 
 class _Sorted(Staged):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable
 from functools import cache, lru_cache
 from typing import Any, TypeAlias
@@ -13,6 +12,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation, implementation
@@ -85,7 +85,7 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     if not expression.strict:
         return lambda row, ctx: call(*[arg(row, ctx) for arg in compiled])
     if len(args) == 1:
-        return _strict1(call, compiled[0])
+        return common_forms.strict1(call, compiled[0])
     if len(args) == 2:
         return _strict2(call, args[0], args[1], compiled[0], compiled[1], layout)
     if not args:
@@ -139,14 +139,6 @@ def _strict(call: Callable[..., Any], args: list[Function]) -> Function:
     return strict
 
 
-def _strict1(call: Callable[..., Any], arg: Function) -> Function:
-    def strict1(row: Any, ctx: Any) -> Any:
-        value = arg(row, ctx)
-        return None if value is None else call(value)
-
-    return strict1
-
-
 def _strict2(
     call: Callable[..., Any],
     left_expression: Expression,
@@ -160,91 +152,18 @@ def _strict2(
     if offset is not None:
         other = _offset(right_expression, layout)
         if other is not None:
-            return _column_column(call, offset, other)
+            return common_forms.of_columns(call, offset, other)
         if isinstance(right_expression, tree.Const) and right_expression.value is not None:
-            return _column_constant(call, offset, right_expression.value)
+            return common_forms.of_column_and_constant(call, offset, right_expression.value)
         if isinstance(right_expression, tree.Param):
-            return _column_parameter(call, offset, right_expression.index)
-
-    def strict2(row: Any, ctx: Any) -> Any:
-        first = left(row, ctx)
-        second = right(row, ctx)
-        return None if first is None or second is None else call(first, second)
-
-    return strict2
+            return common_forms.of_column_and_parameter(call, offset, right_expression.index)
+    return common_forms.strict2(call, left, right)
 
 
 def _offset(expression: Expression, layout: Layout) -> int | None:
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
-
-
-def _column_column(call: Callable[..., Any], left: int, right: int) -> Function:
-    def column_column(row: Any, ctx: Any) -> Any:
-        first = row[left]
-        second = row[right]
-        return None if first is None or second is None else call(first, second)
-
-    return column_column
-
-
-def _column_parameter(call: Callable[..., Any], left: int, index: int) -> Function:
-    def column_parameter(row: Any, ctx: Any) -> Any:
-        first = row[left]
-        second = ctx.params[index]
-        return None if first is None or second is None else call(first, second)
-
-    return column_parameter
-
-
-def _column_constant(call: Callable[..., Any], left: int, constant: Any) -> Function:
-    inline = _INLINE.get(call)
-    if inline is not None:
-        return inline(left, constant)
-
-    def column_constant(row: Any, ctx: Any) -> Any:
-        value = row[left]
-        return None if value is None else call(value, constant)
-
-    return column_constant
-
-
-# Comparisons of a column with a constant where Python's operator is the type's: no call at all.
-
-
-def _eq(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value == constant
-
-
-def _ne(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value != constant
-
-
-def _lt(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value < constant
-
-
-def _le(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value <= constant
-
-
-def _gt(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value > constant
-
-
-def _ge(at: int, constant: Any) -> Function:
-    return lambda row, ctx: None if (value := row[at]) is None else value >= constant
-
-
-_INLINE: dict[Callable[..., Any], Callable[[int, Any], Function]] = {
-    operator.eq: _eq,
-    operator.ne: _ne,
-    operator.lt: _lt,
-    operator.le: _le,
-    operator.gt: _gt,
-    operator.ge: _ge,
-}
 
 
 # ---------------------------------------------------------------- made of comparisons

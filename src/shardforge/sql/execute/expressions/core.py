@@ -10,6 +10,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.plan.lazy import LazyColumn
 
 Layout: TypeAlias = Mapping[ColumnId, int]
@@ -58,23 +59,19 @@ def layout_of(columns: tuple[ColumnId, ...]) -> dict[ColumnId, int]:
 
 @compiles(tree.Const)
 def _const(expression: tree.Const, layout: Layout) -> Function:
-    value = expression.value
-    return lambda row, ctx: value
+    return common_forms.constant(expression.value)
 
 
 @compiles(tree.Param)
 def _param(expression: tree.Param, layout: Layout) -> Function:
-    index = expression.index
-    return lambda row, ctx: ctx.params[index]
+    return common_forms.parameter(expression.index)
 
 
 @compiles(tree.ColumnRef)
 def _column(expression: tree.ColumnRef, layout: Layout) -> Function:
     column = expression.column
     offset = layout.get(column)
-    if offset is None:
-        return lambda row, ctx: ctx.outer[column]
-    return lambda row, ctx: row[offset]
+    return common_forms.outer_column(column) if offset is None else common_forms.column(offset)
 
 
 @compiles(LazyColumn)

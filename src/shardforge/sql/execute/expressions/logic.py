@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.bind import tree
+from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.collation import key_function
 from shardforge.sql.execute.expressions.core import (
     Function,
@@ -20,44 +21,10 @@ from shardforge.sql.types.registry import sort_key
 def _bool_op(expression: tree.BoolOp, layout: Layout) -> Function:
     args = [compile_expression(arg, layout) for arg in expression.args]
     if expression.op == "not":
-        return _not(args[0])
+        return common_forms.negation(args[0])
     if len(args) == 2:
-        return (_and2 if expression.op == "and" else _or2)(*args)
+        return (common_forms.both if expression.op == "and" else common_forms.either)(*args)
     return (_and if expression.op == "and" else _or)(tuple(args))
-
-
-def _not(arg: Function) -> Function:
-    def negate(row: Any, ctx: Any) -> Any:
-        value = arg(row, ctx)
-        return None if value is None else not value
-
-    return negate
-
-
-def _and2(left: Function, right: Function) -> Function:
-    def both(row: Any, ctx: Any) -> Any:
-        first = left(row, ctx)
-        if first is False:
-            return False
-        second = right(row, ctx)
-        if second is False:
-            return False
-        return None if first is None or second is None else True
-
-    return both
-
-
-def _or2(left: Function, right: Function) -> Function:
-    def either(row: Any, ctx: Any) -> Any:
-        first = left(row, ctx)
-        if first:
-            return True
-        second = right(row, ctx)
-        if second:
-            return True
-        return None if first is None or second is None else False
-
-    return either
 
 
 def _and(args: tuple[Function, ...]) -> Function:

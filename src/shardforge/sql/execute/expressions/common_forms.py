@@ -1,0 +1,74 @@
+"""The commonest forms of expressions, in a module that is compiled.
+
+They are lambdas because a compiled function within a function is a reference cycle, which a cached plan would keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+_Function: TypeAlias = Callable[[Any, Any], Any]
+_Call: TypeAlias = Callable[..., Any]
+
+
+def constant(value: Any) -> _Function:
+    """A constant."""
+    return lambda row, ctx: value
+
+
+def parameter(index: Any) -> _Function:
+    """A parameter of the statement."""
+    return lambda row, ctx: ctx.params[index]
+
+
+def column(offset: Any) -> _Function:
+    """A column of the row."""
+    return lambda row, ctx: row[offset]
+
+
+def outer_column(column_id: Any) -> _Function:
+    """A column of an enclosing query."""
+    return lambda row, ctx: ctx.outer[column_id]
+
+
+def strict1(call: _Call, arg: _Function) -> _Function:
+    """A strict function of one argument."""
+    return lambda row, ctx: None if (value := arg(row, ctx)) is None else call(value)
+
+
+def strict2(call: _Call, left: _Function, right: _Function) -> _Function:
+    """A strict function of two arguments. Both are evaluated in any case."""
+    return lambda row, ctx: None if ((a := left(row, ctx)) is None) | ((b := right(row, ctx)) is None) else call(a, b)
+
+
+def of_columns(call: _Call, left: Any, right: Any) -> _Function:
+    """A strict function of two columns."""
+    return lambda row, ctx: None if (a := row[left]) is None or (b := row[right]) is None else call(a, b)
+
+
+def of_column_and_parameter(call: _Call, left: Any, index: Any) -> _Function:
+    """A strict function of a column and a parameter."""
+    return lambda row, ctx: None if (a := row[left]) is None or (b := ctx.params[index]) is None else call(a, b)
+
+
+def of_column_and_constant(call: _Call, left: Any, right: Any) -> _Function:
+    """A strict function of a column and a constant that is not NULL."""
+    return lambda row, ctx: None if (value := row[left]) is None else call(value, right)
+
+
+def negation(arg: _Function) -> _Function:
+    """NOT."""
+    return lambda row, ctx: None if (value := arg(row, ctx)) is None else not value
+
+
+def both(left: _Function, right: _Function) -> _Function:
+    """AND of two."""
+    return lambda row, ctx: (
+        False if (a := left(row, ctx)) is False or (b := right(row, ctx)) is False else None if a is None else b
+    )
+
+
+def either(left: _Function, right: _Function) -> _Function:
+    """OR of two."""
+    return lambda row, ctx: True if (a := left(row, ctx)) or (b := right(row, ctx)) else None if a is None else b
