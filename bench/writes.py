@@ -105,12 +105,12 @@ def microseconds_a_row(server: Running, statements: Sequence[Statement]) -> floa
         return (server.cpu_seconds() - before) * 1e6 / (len(statements) * ROWS)
 
 
-def sysbench(server: Running, command: str) -> float:
-    """Run a command of `oltp_read_write` with one client; microseconds for each transaction."""
+def sysbench(server: Running, command: str, test: str = "oltp_read_write") -> float:
+    """Run a command of a test with one client; microseconds for each transaction."""
     options = f"""--db-driver=pgsql --pgsql-host=127.0.0.1 --pgsql-port={server.port} --pgsql-user={server.user}
         --pgsql-db=shardforge --table-size=10000 --events={TRANSACTIONS} --time=120 --rand-seed=1"""
     before = server.cpu_seconds()
-    subprocess.run(["sysbench", "oltp_read_write", *options.split(), command], check=True, capture_output=True)
+    subprocess.run(["sysbench", test, *options.split(), command], check=True, capture_output=True)
     return (server.cpu_seconds() - before) * 1e6 / TRANSACTIONS
 
 

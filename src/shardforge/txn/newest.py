@@ -72,3 +72,8 @@ class Latest(Transaction):
     async def get(self, key: bytes) -> bytes | None:
         """The newest committed value."""
         return await self._coordinator.read_latest(key)
+
+    async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The value of the one key, if it has one."""
+        assert len(keys) <= 1, "two keys would need a snapshot"
+        return [await self.get(keys[0])] if keys else []

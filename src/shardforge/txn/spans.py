@@ -224,6 +224,13 @@ class SpanScan(Scan):
 
     def _read_here(self, shard: Participant, versions: VersionScan, found: Chunk, goal: int) -> DamageError | None:
         """Read on in the part, unless files are damaged."""
+        count = min(goal - len(found), self._left)
+        low, high = self._low, self._high
+        if len(self._overlay) > count:  # or all that lies over the part might come at once
+            if self.reverse:
+                low = self._overlay[-count][0]
+            else:
+                high = self._overlay[-count - 1][0]
         try:
             walk = self._walk
             if walk is None:
@@ -231,8 +238,8 @@ class SpanScan(Scan):
                 walk = self._walk = shard.engine_at(self._timestamp).walk(end, thorough=versions.stuck)
                 self._walked, self._generation = shard, self._coordinator.router.generation
                 self._quiet = not shard.pending.commits
-            versions.aim(self._low, self._high)
-            rows = versions.read(walk, shard.gaps, min(goal - len(found), self._left))
+            versions.aim(low, high)
+            rows = versions.read(walk, shard.gaps, count)
         except DamageError as damage:
             self._leave_part()
             return damage

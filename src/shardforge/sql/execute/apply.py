@@ -10,6 +10,7 @@ import operator
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import chain
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -129,7 +130,7 @@ class Apply(Operator):
             return found[0][0] if found else None
         if kind == "array":
             with Account(run) as account:
-                values = frozen(row[0] for row in await self._inner.all_rows(run, account))
+                values = frozen(map(operator.itemgetter(0), await self._inner.all_rows(run, account)))
             return _stacked(values) if self._nested else Array(values)
         rows = await self._inner.all_rows(run)
         if self._probe is None:
@@ -246,5 +247,5 @@ def _stacked(arrays: Sequence[Array | None]) -> Array:
     first = present[0]
     if any(array.dims != first.dims for array in present):
         raise QueryError("cannot accumulate arrays of different dimensionality", "2202E")
-    elements = (element for array in present for element in array.elements)
+    elements = chain.from_iterable(map(operator.attrgetter("elements"), present))
     return Array(elements, (len(present), *first.dims), (1, *first.lower))

@@ -11,7 +11,7 @@ from typing import Any
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
@@ -225,7 +225,7 @@ class _Counted:
         """From now on, rows go to disk."""
         self._rights = Parts(self._account.file(), self._level)
         self._lefts = Parts(self._account.file(), self._level)
-        keys = frozen(key for key, count in self._counts.items() for _ in range(count if self._all else 1))
+        keys = frozen(key for key, count in each(self._counts.items()) for _ in each(range(count if self._all else 1)))
         self._rights.add(keys, keys)
         self._counts = {}
         self._account.release()

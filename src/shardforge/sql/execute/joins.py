@@ -251,7 +251,7 @@ class HashJoin(_Join):
                 yield_point()
                 if not account.keep(batch):
                     divided = Parts(account.file())
-                    keyed = ((key, row) for key, rows in table.items() for row in rows)
+                    keyed = _keyed(table)
                     while some := list(islice(keyed, BATCH_ROWS)):
                         divided.add([key for key, _ in some], [row for _, row in some])
                     table = {}
@@ -347,6 +347,13 @@ class _Hashed(Staged):
         self._lefts.close()
         self.ended = True
         return self._join._part_by_part(lefts, rights, self._run)
+
+
+def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
+    """Each row with its key. A generator expression would be a list once it is compiled."""
+    for key, rows in table.items():
+        for row in rows:
+            yield key, row
 
 
 def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
