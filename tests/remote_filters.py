@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError
@@ -21,6 +20,7 @@ from shardforge.sql.parse import parse
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
+from shardforge.txn.newest import Newest
 
 Pair = tuple[bytes, bytes]
 
@@ -45,7 +45,8 @@ class Scan:
         [node] = _scans(prepared.executable.plan.root)
         self.node = node
         self.operator = TableScanOperator(node)
-        self.run = SimpleNamespace(params=params, outer={}, eval=session.context().eval)
+        context = session.context()
+        self.run = Run(context, params, Newest(context.coordinator))
 
     def remote_filter(self) -> bytes:
         """Its remote filter; empty: there is none."""

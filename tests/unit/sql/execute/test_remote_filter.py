@@ -148,7 +148,7 @@ async def _colocated() -> None:
         scan = Scan(session, "SELECT id FROM items")
         place = scan.operator.access.space.place()
         assert place is not None, "tables share its span"
-        remote_filter = scan.operator.remote_filter(scan.run)  # type: ignore[arg-type]
+        remote_filter = scan.operator.remote_filter(scan.run)
         assert remote_filter is not None, "for what is not the table's"
         passes = read_remote_filter(remote_filter.data)
         transaction = session.instance.store.coordinator.begin(Isolation.READ_COMMITTED)

@@ -55,7 +55,7 @@ ORDERED = [
     " WINDOW w AS (PARTITION BY part ORDER BY text)",
     "SELECT id, sum(id) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING), "
     " last_value(id) OVER (ORDER BY part), ntile(7) OVER (ORDER BY id), max(text) OVER () FROM big",
-    "WITH w AS (SELECT * FROM big) SELECT a.id FROM w a ORDER BY a.id DESC",
+    "WITH w AS MATERIALIZED (SELECT * FROM big) SELECT a.id FROM w a ORDER BY a.id DESC",
 ]
 UNORDERED = [
     "SELECT DISTINCT text, part FROM big",
@@ -122,7 +122,7 @@ async def test_the_disk_space_has_a_limit(node, session):
     session.context().work_memory = MEMORY
     node.instance.spill.size_max = 10_000
     with pytest.raises(DatabaseError, match="exceeds columns") as raised:
-        await run(session, "SELECT * FROM big ORDER BY text")
+        await run(session, "SELECT * FROM big ORDER BY upper(text)")
     assert raised.value.sqlstate == "53400"
     node.instance.spill.size_max = 1 << 40
     node.instance.spill.lacks_space = lambda: True
