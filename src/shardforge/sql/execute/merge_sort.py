@@ -60,6 +60,7 @@ class MergeSort:
             run = RowFile(self._file())
             for start in range(0, len(rows), BATCH_ROWS):
                 run.add(rows[start : start + BATCH_ROWS])
+            run.finish()
             self._runs.append(run)
 
     def ordered(self) -> Iterator[list[Any]]:
@@ -81,6 +82,7 @@ class MergeSort:
         merged = RowFile(self._file())
         for rows in self._merge(runs):
             merged.add(rows)
+        merged.finish()
         return merged
 
     def _merge(self, runs: Sequence[RowFile]) -> Iterator[list[Any]]:

@@ -59,6 +59,12 @@ class RowFile:
             yield_point()
         self._waiting = rows[full:]
 
+    def finish(self) -> None:
+        """No more rows will come: write the last ones too."""
+        if self._waiting:
+            self._pieces.append(self._file.write(pickle.dumps(self._waiting, pickle.HIGHEST_PROTOCOL)))
+            self._waiting = []
+
     def block(self, number: int) -> list[Any]:
         """The rows of one block."""
         if number == len(self._pieces):

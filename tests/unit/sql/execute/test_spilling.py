@@ -122,7 +122,7 @@ async def test_the_disk_space_has_a_limit(node, session):
     session.context().work_memory = MEMORY
     node.instance.spill.size_max = 10_000
     with pytest.raises(DatabaseError, match="exceeds columns") as raised:
-        await run(session, "SELECT * FROM big ORDER BY upper(text)")
+        await run(session, "SELECT * FROM big ORDER BY text")
     assert raised.value.sqlstate == "53400"
     node.instance.spill.size_max = 1 << 40
     node.instance.spill.lacks_space = lambda: True
