@@ -45,10 +45,11 @@ COMPILED: Final = {
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (
-        "access accumulators aggregation apply context cursors distinct index_join joins merge_sort operators "
+        "access accumulators aggregation apply context cursors distinct index_join joins operators "
         "ordering pairs read_ahead row_reader rows scan_condition scans sorting usage"
     ),
     "sql.execute.expressions": "common_forms",
+    "sql.execute.spilling": "merge_sort",
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",

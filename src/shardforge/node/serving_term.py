@@ -25,7 +25,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import ColumnarCopy
 from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
-from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.claims import Claims
 from shardforge.sql.session.instance import FOLLOWER_PROCESS_IDS, Instance, PlanCache

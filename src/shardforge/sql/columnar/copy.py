@@ -33,7 +33,7 @@ from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, i
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, logged, overlay_of
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
-from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types import oids
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.feed import NetChanges, UnknownChangesError

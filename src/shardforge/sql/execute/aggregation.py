@@ -18,10 +18,10 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, ByRow, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
-from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import project_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.row_files import Parts
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200

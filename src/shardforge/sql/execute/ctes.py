@@ -20,8 +20,8 @@ from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import row_key_function
+from shardforge.sql.execute.spilling.row_files import KeptRows
 
 T = TypeVar("T")
 

@@ -15,11 +15,11 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run, size_of
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
-from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Appended, Operator
 from shardforge.sql.execute.ordering import sort_by_first
-from shardforge.sql.execute.row_files import Parts
 from shardforge.sql.execute.rows import key_function, row_key_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.row_files import Parts
 
 _NUMBER = itemgetter(0)
 

@@ -20,9 +20,9 @@ from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import compile_optional, layout_of
 from shardforge.sql.execute.operators import Operator, goal_of_left
-from shardforge.sql.execute.row_files import KeptRows, Parts, RowFile
 from shardforge.sql.execute.rows import has_effects, join_keys_function
 from shardforge.sql.execute.scans import Correlated
+from shardforge.sql.execute.spilling.row_files import KeptRows, Parts, RowFile
 from shardforge.sql.plan.comparisons import without_relabel
 
 PROBE_ROWS = 64

@@ -18,10 +18,10 @@ from shardforge.sql.execute.expressions import (
     compile_optional,
 )
 from shardforge.sql.execute.expressions.core import Layout
-from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
 from shardforge.sql.execute.rows import project_function, values_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.types.registry import sort_key
 
 Top = tuple[Function | None, Function | None]

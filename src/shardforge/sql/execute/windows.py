@@ -21,11 +21,11 @@ from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.frames import FrameFinder
-from shardforge.sql.execute.merge_sort import MergeSort
 from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.sorting import order_key, sorter
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.functions.aggregates.window import Partition, window_function
 
 Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]

@@ -15,7 +15,7 @@ from shardforge.ports import Clock
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
-from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.catalog_copies import Copies

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.execute.row_files import KeptRows, RowFile
-from shardforge.sql.execute.spill import SpillSpace
+from shardforge.sql.execute.spilling.row_files import KeptRows, RowFile
+from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of

@@ -25,8 +25,8 @@ from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.operators import ValuesScan
-from shardforge.sql.execute.row_files import KeptRows
 from shardforge.sql.execute.rows import acts, may_wait
+from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
