@@ -33,6 +33,10 @@ from shardforge.sql.plan.unions import merged_parts
 
 _RECURSIONS: Final = 10.0
 """The rows of a recursive query, or of a function in a select list, for each row that it begins with."""
+_EFFORT_MIN: Final = 300
+_EFFORT_OF_SCAN: Final = 30
+"""The parts that are planned for a statement, and for each of its scans. Every level of subqueries asks the one below
+for several plans, so without a limit the time would grow exponentially."""
 _WRITE: Final = 30.0
 """The cost of changing a row."""
 
@@ -52,12 +56,16 @@ class Builder:
         """The label, the columns and the rows of each WITH query."""
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
         """Plans without an order, by their relation's identity: sorts and joins ask for the same part again."""
+        self._effort = _EFFORT_MIN
+        """So many more parts may be planned before only the plain plan of each is made."""
 
     # ---- dispatch --------------------------------------------------------------------------------
 
     def build(self, relation: Relation, want: Want = ALL) -> Node:
         """The plan of a relation to which the rules have been applied."""
         yield_point()
+        if self._effort <= 0:
+            want = ALL
         if want.order:
             return self._build(relation, want)
         known = self._built.get((id(relation), want.rows))
@@ -66,8 +74,9 @@ class Builder:
         return known[1]
 
     def _build(self, relation: Relation, want: Want) -> Node:
+        self._effort -= 1
         # It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree.
-        context = PlanContext(self._catalog, self.ids, self.estimates, self._off, self.build)
+        context = PlanContext(self._catalog, self.ids, self.estimates, self._off, self.build, self._effort <= 0)
         match relation:
             case tree.Scan():
                 return read_table(context, relation, [], want)
@@ -294,6 +303,7 @@ class Builder:
         """A relation as the binder made it, after the rules."""
         relation = apply_rules(relation, self._scope, self._off)
         self.estimates.note(relation)
+        self._effort += _EFFORT_OF_SCAN * sum(isinstance(node, tree.Scan) for node in walk.nodes(relation))
         return relation
 
     def root(self, relation: Relation) -> Node:

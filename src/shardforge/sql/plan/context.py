@@ -37,3 +37,5 @@ class PlanContext:
     """The names of the rules and paths that the session has switched off."""
     build: Callable[[Relation, Want], Node]
     """Plans a part of the statement."""
+    hurried: bool
+    """Whether planning has taken so long that no part is planned a second time."""

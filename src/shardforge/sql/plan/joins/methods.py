@@ -31,6 +31,8 @@ from shardforge.sql.plan.rules.equalities import equalities
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 
 _ONE: Final = Want(rows=1.0)
+_RERUN_MAX: Final = 200.0
+"""An input that costs no more may be read whole for each left row."""
 _LOOKUPS_MIN: Final = 50
 """So many rows are looked up in any case: the statistics of a small table may be old."""
 
@@ -94,7 +96,7 @@ class Step:
             or not is_repeatable((relation, self._conditions))
         ):
             return
-        if not walk.has(relation, tree.Scan):
+        if self._context.hurried or not walk.has(relation, tree.Scan):
             return
         sought = push_down_conditions(with_conditions(relation, self._conditions))
         right = None if want.order else self._laterals.get(want.rows)
@@ -102,6 +104,8 @@ class Step:
             right = self._context.build(sought, want)
             if not want.order:
                 self._laterals[want.rows] = right
+        if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
+            return  # no index helps: under a LIMIT that is reached late, all would be read for each left row
         joined = self._lateral(left, right, sought, [])
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
 

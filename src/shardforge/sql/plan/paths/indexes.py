@@ -28,6 +28,9 @@ _ROWS_MIN: Final = 200.0
 """Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
 transaction that reads all of it conflicts with every writer."""
 _ARMS_MAX: Final = 2000
+_UNIONS_MAX: Final = 4
+_BESIDE_ARMS_MAX: Final = 16
+"""So many ORs are tried, with so many other conditions beside each arm: the time goes by their product."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,11 +204,9 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
 
 def _unions(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
     """For each OR of which an index answers every arm: the rows that any of these indexes has."""
-    plain = [condition for condition in conditions if len(arms_of(condition)) == 1]
-    for condition in conditions:
+    plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_BESIDE_ARMS_MAX]
+    for condition in [one for one in conditions if 1 < len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
         arms = arms_of(condition)
-        if not 1 < len(arms) <= _ARMS_MAX:
-            continue
         found: list[Path] = []
         for arm in arms:
             parts = walk.conjuncts(arm)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import replace
+from itertools import islice
 from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree, walk
@@ -31,6 +32,8 @@ from shardforge.sql.plan.paths.terms import Places, terms_of
 RIVALS_MAX: Final = 2
 _PACE: Final = 2.0
 """A rival takes over when it would cost so many times what the scan has cost so far."""
+_OPTIONAL_MAX: Final = 8
+"""So many optional filters are tried: each takes the planning of the whole scan."""
 _BRANCHES_MAX: Final = 4
 _ROW_KEY: Final = 0
 
@@ -72,11 +75,18 @@ def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tupl
         if path.guard is not TRUE and path.guard not in guards:
             guards.append(path.guard)
             yield path.guard, reader.plan(path.guard, want)
-    for condition in reader.conditions if "index_scans" not in context.off else ():
-        guard, rest = _optional(reader.places, condition)
-        if guard is not FALSE:
-            conditions = [part for c in reader.conditions for part in (rest if c is condition else (c,))]
-            yield guard, _Reader(context, reader.scan, conditions).plan(TRUE, want)
+    optional = [(c, *_optional(reader.places, c)) for c in reader.conditions if "index_scans" not in context.off]
+    narrowing = (one for one in optional if one[1] is not FALSE and _is_indexed(reader.places, one[2]))
+    for condition, guard, rest in islice(narrowing, _OPTIONAL_MAX):
+        conditions = [part for c in reader.conditions for part in (rest if c is condition else (c,))]
+        yield guard, _Reader(context, reader.scan, conditions).plan(TRUE, want)
+
+
+def _is_indexed(places: Places, conditions: Sequence[Expression]) -> bool:
+    """Whether an index has a column that the conditions name, or computes anything."""
+    used = walk.references(tuple(conditions))
+    attnums = {0, *(attnum for column, attnum in places.scan.columns if column in used)}
+    return any(part.column_id in attnums for index in places.scan.table.indexes for part in index.columns)
 
 
 def _optional(places: Places, condition: Expression) -> tuple[Expression, list[Expression]]:
