@@ -78,3 +78,15 @@ async def test_constants_of_indexes_are_not_lifted_out_of_a_text(node: Node) -> 
     await run(session, "INSERT INTO t SELECT i, jsonb_build_object('kind', 'k' || i) FROM generate_series(1, 50) i")
     for number in (7, 8, 7):
         assert await run(session, f"SELECT id FROM t WHERE doc ->> 'kind' = 'k{number}'") == [(number,)]
+
+
+@given_by(on_node)
+async def test_the_nearest_points_pass_the_condition_of_a_partial_index(node: Node) -> None:
+    session = session_of(node)
+    await run(session, "CREATE TABLE p (id int PRIMARY KEY, at point, state text)")
+    await run(session, "INSERT INTO p SELECT n, point(n, 0), (n % 10 = 0)::text FROM generate_series(1, 3000) n")
+    await run(session, "CREATE INDEX ON p USING gist (at)")
+    await run(session, "CREATE INDEX ON p (id) WHERE state = 'true'")
+    await run(session, "ANALYZE p")
+    query = "SELECT id FROM p WHERE state = 'true' ORDER BY at <-> point(0, 0) LIMIT 2"
+    assert await run(session, query) == [(10,), (20,)]

@@ -12,7 +12,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.geometry.extents import EXTENTS
-from shardforge.sql.plan import nodes, steps
+from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.indexed import numbered, stored
 from shardforge.sql.plan.paths.indexes import readable
@@ -56,7 +56,9 @@ def _below(node: Node, key: Expression, top: tuple[Expression | None, Expression
         return replace(
             node, inputs=tuple(_below(one, replace(key, column=one.columns[at]), top) for one in node.inputs)
         )
-    if not isinstance(node, nodes.TableScan) or not node.access.whole or 0 <= node.table.row_estimate < _SMALL:
+    if not isinstance(node, nodes.TableScan) or not node.access.whole or node.cost < _SMALL * costs.ROW:
+        return node
+    if node.access.conditions or not node.access.index.primary:  # another index would not check these
         return node
     if not isinstance(key, tree.Call) or key.proc not in _distances():
         return node
