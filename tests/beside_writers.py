@@ -19,7 +19,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import open_feeds, run, running_node, session_of
 
 Scenario = Callable[[Node, Session], Awaitable[None]]
 ROWS = rewrite.ROWS_UNDER_THE_LOCK + 500
@@ -88,7 +88,7 @@ async def nothing_is_held(node: Node) -> None:
     assert node.instance is not None
     coordinator = node.instance.store.coordinator
     assert not list(node.instance.catalog.locks.held())
-    assert not coordinator.feeds
+    assert not open_feeds(coordinator)
     assert not len(coordinator.snapshots)
 
 

@@ -15,7 +15,9 @@ from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.session.session import Session
+from shardforge.sql.statistics.changes import ChangeCounts
 from shardforge.sql.types.registry import format_type, output_function
+from shardforge.txn.coordinator import CommitListener, Coordinator
 
 MEMORY = replace(
     Config(),
@@ -40,6 +42,11 @@ def session_of(node: Node, *, database: str = "shardforge") -> Session:
     """A new session of the superuser."""
     assert node.instance is not None, "running"
     return Session(node.instance, user="shardforge", database=database)
+
+
+def open_feeds(coordinator: Coordinator) -> list[CommitListener]:
+    """Who follows the commits, but for the counts of changes, which always do."""
+    return [feed for feed in coordinator.feeds if not isinstance(feed, ChangeCounts)]
 
 
 async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:

@@ -55,7 +55,7 @@ def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> N
 
 
 def test_what_compares_slowly_is_sorted_in_smaller_portions(pacer: Counting) -> None:
-    order = order_of([Descending(number) for number in range(COUNT)])
+    order = list(order_of([Descending(number) for number in range(COUNT)]))
     assert order == list(range(COUNT))[::-1]
     assert pacer.yields >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
 

@@ -424,7 +424,9 @@ def test_sorting_in_portions_is_stable_sorting(monkeypatch: pytest.MonkeyPatch) 
     for values in (3, 50, 10**6):
         for descending in (False, True):
             by = [chance.randrange(values) for _ in range(3000)]
-            assert order_of(by, descending=descending) == sorted(range(len(by)), key=by.__getitem__, reverse=descending)
+            assert list(order_of(by, descending=descending)) == sorted(
+                range(len(by)), key=by.__getitem__, reverse=descending
+            )
 
 
 def test_a_known_statement_with_literals_that_take_long_to_read() -> None:

@@ -15,8 +15,8 @@ from shardforge.sql.session import temporary
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.transaction import Transaction
 from tests.grpc_node import check
+from tests.inprocess import open_feeds, running_node, session_of
 from tests.inprocess import run as run_sql
-from tests.inprocess import running_node, session_of
 from tests.peers import run, until
 from tests.wire import FLUSH, TERMINATE, TRUSTING, Wire, bind, execute, message, parse, query
 
@@ -65,7 +65,7 @@ def left_behind(instance: Instance) -> list[str]:
         "row locks": [shard for shard in coordinator.router.shards if len(shard.locks)],
         "transactions": coordinator.active,
         "snapshots": len(coordinator.snapshots),
-        "followers of commits": coordinator.feeds,
+        "followers of commits": open_feeds(coordinator),
         "advisory locks": len(instance.advisory),
         "channels": instance.channels._listeners,
     }

@@ -20,7 +20,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import feed as feeds
 from shardforge.txn.participant import Participant
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.inprocess import MEMORY, open_feeds, run, running_node, session_of
 
 Scenario = Callable[[Node, Session], Awaitable[None]]
 
@@ -218,12 +218,12 @@ async def test_an_ended_feed_keeps_nothing(node: Node, session: Session) -> None
     async with aclosing(follow(reader)) as events:  # type: ignore[type-var]
         await anext(events)
         assert store.metrics()["snapshots_active"] == 1
-        assert len(store.coordinator.feeds) == 1
+        assert len(open_feeds(store.coordinator)) == 1
     for _ in range(20):
         await asyncio.sleep(0)
     await reader.close()
     assert store.metrics()["snapshots_active"] == 0
-    assert not store.coordinator.feeds
+    assert not open_feeds(store.coordinator)
     await run(session, "DROP TABLE t")
 
 

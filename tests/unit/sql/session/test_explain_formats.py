@@ -8,13 +8,14 @@ from xml.etree import ElementTree
 from shardforge.sql.session.commands.explain_formats import as_json, as_xml, as_yaml
 
 LINES = [
-    "Limit  (rows=3)",
-    "  ->  Top-N Sort  (rows=9)",
+    "Limit  (cost=0.50..2.00 rows=3 width=8)",
+    "  ->  Top-N Sort  (cost=0.50..2.00 rows=9 width=8)",
     "        Sort Key: i.id, i.name DESC",
-    "        ->  Hash Left Join  (rows=9)",
+    "        ->  Hash Left Join  (cost=0.50..2.00 rows=9 width=8)",
     "              Hash Cond: (o.item_id = i.id)",
-    "              ->  Seq Scan on orders o  (rows=50)",
-    "              ->  Index Scan Backward using item_name on item  (rows=1) (actual time=0.250 rows=2 loops=4)",
+    "              ->  Seq Scan on orders o  (cost=0.50..2.00 rows=50 width=8)",
+    "              ->  Index Scan Backward using item_name on item  (cost=0.50..2.00 rows=1 width=8)"
+    " (actual time=0.250 rows=2 loops=4)",
     "                    Index Cond: (item.name < 'a\"b: c'::text)",
     "Execution Time: 1.500 ms",
 ]
@@ -38,7 +39,10 @@ def test_a_plan_is_a_tree_in_every_format() -> None:
         "Relation Name": "item",
         "Alias": "item",
         "Parent Relationship": "Inner",
+        "Startup Cost": 0.5,
+        "Total Cost": 2.0,
         "Plan Rows": 1,
+        "Plan Width": 8,
         "Actual Total Time": 0.25,
         "Actual Rows": 2,
         "Actual Loops": 4,
@@ -47,7 +51,11 @@ def test_a_plan_is_a_tree_in_every_format() -> None:
 
 
 def test_a_filter_belongs_to_the_node_below() -> None:
-    lines = ["Filter  (rows=3)", "  Filter: (t.a > 2)", "  ->  Catalog Scan on pg_type t  (rows=100)"]
+    lines = [
+        "Filter  (cost=0.50..2.00 rows=3 width=8)",
+        "  Filter: (t.a > 2)",
+        "  ->  Catalog Scan on pg_type t  (cost=0.50..2.00 rows=100 width=8)",
+    ]
     [whole] = json.loads(as_json(lines))
     plan = whole["Plan"]
     assert (plan["Node Type"], plan["Relation Name"], plan["Alias"]) == ("Catalog Scan", "pg_type", "t")
@@ -55,7 +63,7 @@ def test_a_filter_belongs_to_the_node_below() -> None:
 
 
 def test_yaml_and_xml_say_the_same() -> None:
-    yaml = as_yaml(LINES).splitlines()
+    yaml = [line for line in as_yaml(LINES).splitlines() if "Cost: " not in line and "Width: " not in line]
     assert yaml[:4] == ["- Plan: ", '    Node Type: "Limit"', "    Plan Rows: 3", "    Plans: "]
     assert yaml[4:8] == [
         '      - Node Type: "Top-N Sort"',
