@@ -225,11 +225,19 @@ class Builder:
     # ---- sets and WITH ---------------------------------------------------------------------------
 
     def _set_operation(self, relation: tree.SetOperation, want: Want) -> Node:
-        appends = relation.op.lower() == "union" and relation.all
-        left = with_columns(self.build(relation.left, want if appends else ALL), relation.left_columns)
-        right = with_columns(self.build(relation.right, want if appends else ALL), relation.right_columns)
+        # A chain of thousands is as deep as it is long, so a loop goes down its left side.
+        chain = [(relation, want if _appends(relation) else ALL)]
+        while isinstance(inner := chain[-1][0].left, tree.SetOperation):
+            chain.append((inner, chain[-1][1] if _appends(inner) else ALL))
+        plan = self.build(inner, chain[-1][1])
+        for step, wanted in reversed(chain):
+            right = with_columns(self.build(step.right, wanted), step.right_columns)
+            plan = self._combined(step, with_columns(plan, step.left_columns), right)
+        return plan
+
+    def _combined(self, relation: tree.SetOperation, left: Node, right: Node) -> Node:
         rows, cost = max(left.rows + right.rows, 1.0), left.cost + right.cost
-        if appends:
+        if _appends(relation):
             parts: list[Node] = []
             for part in (left, right):
                 if isinstance(part, nodes.Append) and not part.keys:  # whose inputs have been looked at
@@ -360,3 +368,7 @@ class Builder:
             given=given,
             met=tests_plan(self, bound.met),
         )
+
+
+def _appends(relation: tree.SetOperation) -> bool:
+    return relation.op.lower() == "union" and relation.all
