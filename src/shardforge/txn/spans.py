@@ -65,6 +65,8 @@ class SpanScan(Scan):
         self._last = b""
         self._left = 0
         self._own: Sequence[KeyValue] = ()
+        self._latest: tuple[bytes, bytes] | None = None
+        """The last row of the span so far, by which a gap behind it is named."""
         self._noted: list[bytes] | None = None
         """The span in the read set."""
         self._shard: Participant | None = None
@@ -124,6 +126,7 @@ class SpanScan(Scan):
         self._number += 1
         start, end = self.spans[self._number]
         self._first, self._last, self._left, self._shard = start, end, self.most, None
+        self._latest = None
         transaction = self._transaction
         if transaction.reads is not None:
             self._noted = transaction.reads.open_span(start, end, reverse=self.reverse)
@@ -207,6 +210,8 @@ class SpanScan(Scan):
             del rows[self._left :]
             reached = rows[-1][0] if self.reverse else rows[-1][0] + b"\x00"
         self._left -= len(rows)
+        if rows:
+            self._latest = rows[-1]
         found += rows
         self.numbers += [self._number] * len(rows)
         if self._noted is not None:
@@ -271,7 +276,7 @@ class SpanScan(Scan):
         rows, gap, reached = read_past(rows_from, self._low, self._high, CHUNK_MAX)
         if gap is not None:
             takes_long()
-            passes_gap(gap)
+            passes_gap(gap._replace(before=gap.before or self._latest))
         self._take(found, rows, reached)
 
     # ---- a remote shard --------------------------------------------------------------------------
