@@ -13,6 +13,7 @@ from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.storage.damage import DamageError
 from shardforge.storage.estimation import amount_of
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.participant import Participant
@@ -29,12 +30,15 @@ def local_shards(coordinator: Coordinator, spans: Sequence[Span]) -> list[Partic
 
 
 async def estimated_rows(coordinator: Coordinator, table: Table, *, enough: int = INFINITY) -> int | None:
-    """About how many rows a table has, or at least `enough`. None: another node leads some of its shards."""
+    """About how many rows a table has, or at least `enough`. None: not all of it can be read here."""
     space = IndexSpace(table, table.indexes[0])
     spans, owns, found = space.whole(), space.owner(), 0
     for shard in local_shards(coordinator, spans) or ():
         for start, end in spans:
-            found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
+            try:
+                found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
+            except DamageError:  # a reader of the rows waits for the repair; an estimate need not
+                return None
             if found >= enough:
                 return found
             await yield_now()  # a look takes some milliseconds
