@@ -30,7 +30,6 @@ from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.merge_append import MergeAppend
 from shardforge.sql.execute.nearest import NearestRows
-from shardforge.sql.execute.nearest_vectors import NearestVectors, VectorRows
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.ties import ByTies, Stretch
 from shardforge.sql.plan import nodes
@@ -75,8 +74,12 @@ class Compiler:
             case nodes.NearestScan():
                 return NearestRows(node)
             case nodes.VectorScan(scan=scan, race=race):
+                from shardforge.sql.execute.nearest_vectors import VectorRows  # loads numpy
+
                 return VectorRows(node, self.compile(race or scan))
             case nodes.NearestVectors(input=inner):
+                from shardforge.sql.execute.nearest_vectors import NearestVectors
+
                 return NearestVectors(node, self.compile(inner))
             case nodes.VirtualTableScan():
                 return VirtualScan(node)

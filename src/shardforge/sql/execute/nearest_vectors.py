@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final
 
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.indexes import vector_option
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
@@ -22,9 +22,9 @@ from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import filter_function, values_function
 from shardforge.sql.execute.sorting import compiled_top, first_rows
+from shardforge.sql.execute.vector_search import VectorSearch
 from shardforge.sql.plan import nodes
 from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
-from shardforge.txn.coordinator import Transaction
 
 SPARE_ROWS: Final = 4
 """Proposed beyond those that are wanted: the last one only tells how far the search has come."""
@@ -35,29 +35,6 @@ FETCH_COST: Final = 3
 """A row that is read by its key costs as much as so many of a scan."""
 _BATCH_BYTES: Final = 4 << 20
 """Of vectors whose distances are computed at once."""
-
-
-class Proposal(NamedTuple):
-    """An index's answer. `keys` may repeat, and may name rows that the transaction does not see."""
-
-    keys: list[bytes]
-    reach: float
-    """The index knows of no other row below this distance."""
-    size: int
-    """How many vectors it has."""
-
-
-class VectorSearch(Protocol):
-    """The vector indexes of this node (`sql.vectors`)."""
-
-    async def propose(
-        self, table: Table, index: Index, transaction: Transaction, around: bytes, count: int, breadth: int
-    ) -> Proposal | None:
-        """The `count` nearest rows, and all that the transaction may see otherwise than the index has them.
-
-        The search keeps `breadth` candidates. None: the index cannot answer now. It never waits for a build.
-        """
-        ...
 
 
 def _memo_key(scan: nodes.VectorScan) -> tuple[Any, ...]:

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.access import Pairs
-from shardforge.sql.execute.nearest_vectors import Proposal
+from shardforge.sql.execute.vector_search import Proposal
 from shardforge.sql.vectors import files
 from shardforge.sql.vectors.changes import UNREAD_MAX, ChangedKeys
 from shardforge.sql.vectors.definition import Definition, VectorReader, definition_of, vector_indexes

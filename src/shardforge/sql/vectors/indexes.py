@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.context import ExecContext
-from shardforge.sql.execute.nearest_vectors import Proposal
+from shardforge.sql.execute.vector_search import Proposal
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.vectors import files

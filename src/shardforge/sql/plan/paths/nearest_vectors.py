@@ -22,7 +22,7 @@ from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for
 from shardforge.sql.plan.paths.indexed import numbered, over_scan, stored
 from shardforge.sql.plan.paths.terms import Places
 from shardforge.sql.types import oids
-from shardforge.sql.types.contrib.vector_metrics import METRICS, metric_of_class
+from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
 
 _SEARCH_COST: Final = 1000.0
 """Of a search and its rows, in the unit of `costs`."""
@@ -49,7 +49,7 @@ def _function(expression: Any) -> str:
 
 def is_vector_distance(key: Expression) -> bool:
     """Whether an expression is one of the distances of extension vector."""
-    return isinstance(key, tree.Call) and _function(key) in METRICS and key.args[0].type == oids.VECTOR
+    return isinstance(key, tree.Call) and _function(key) in DISTANCES.values() and key.args[0].type == oids.VECTOR
 
 
 def with_nearest_vectors(node: Node, distance: Expression, top: Top) -> Node:
@@ -181,14 +181,14 @@ class _IndexSearch:
         if scan.access.point or not walk.references(vector) <= set(scan.columns):
             return None
         columns = tuple(zip(scan.columns, scan.attnums, strict=True))
-        wanted, metric = numbered(columns, vector), METRICS[_function(self._distance)]
+        wanted, distance = numbered(columns, vector), _function(self._distance)
         known = [*conditions, tree.NullTest(vector, negated=True)]  # no index has the other rows
         fitting = [
             (index, guard)
             for index in scan.table.indexes
             if index.method in NEAREST
             and index.state == "public"
-            and metric_of_class(index.columns[0].operator_class) is metric
+            and distance_of_class(index.columns[0].operator_class) == distance
             and _is_over(scan, index, wanted)
             and (guard := _guard(scan, index, known)) is not FALSE
         ]

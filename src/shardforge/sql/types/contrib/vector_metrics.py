@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from shardforge.sql.types.contrib.vector import different_dimensions, matrix_of, numbers_of
+from shardforge.sql.types.contrib.vector_classes import distance_of_class
 
 
 def _l2(rows: Any, around: Any) -> Any:
@@ -37,7 +38,6 @@ class Metric(NamedTuple):
     """One distance. `rounding` is its absolute error near 0, where a relative one says too little."""
 
     function: str
-    operator_class: str
     of_rows: Callable[[Any, Any], Any]
     rounding: float = 0.0
 
@@ -53,10 +53,10 @@ class Metric(NamedTuple):
         return abs(distance) * 1e-5 + self.rounding
 
 
-L2: Final = Metric("l2_distance", "vector_l2_ops", _l2)
-INNER_PRODUCT: Final = Metric("vector_negative_inner_product", "vector_ip_ops", _negative_inner_product)
-COSINE: Final = Metric("cosine_distance", "vector_cosine_ops", _cosine, 1e-6)
-L1: Final = Metric("l1_distance", "vector_l1_ops", _l1)
+L2: Final = Metric("l2_distance", _l2)
+INNER_PRODUCT: Final = Metric("vector_negative_inner_product", _negative_inner_product)
+COSINE: Final = Metric("cosine_distance", _cosine, 1e-6)
+L1: Final = Metric("l1_distance", _l1)
 
 METRICS: Final = {metric.function: metric for metric in (L2, INNER_PRODUCT, COSINE, L1)}
 """By the name of the operator's function."""
@@ -64,7 +64,7 @@ METRICS: Final = {metric.function: metric for metric in (L2, INNER_PRODUCT, COSI
 
 def metric_of_class(operator_class: str) -> Metric:
     """The distance of an index column; "" is the default class."""
-    return next((metric for metric in METRICS.values() if metric.operator_class == operator_class), L2)
+    return METRICS[distance_of_class(operator_class)]
 
 
 class NearestSoFar:
