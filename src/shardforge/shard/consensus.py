@@ -107,8 +107,8 @@ class LogReader:
 
     __slots__ = ("_log", "_pin", "_recent", "_state", "_unreadable", "members")
 
-    def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes]) -> None:
-        """`pin` keeps the engine's present state for a follower, and names it."""
+    def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes | None]) -> None:
+        """`pin` keeps the engine's state for a follower and names it; None while the engine is between entries."""
         self._log = log
         self._state = state
         self._pin = pin
@@ -187,9 +187,10 @@ class LogReader:
         return [Entry(index, term, data[1:], EntryKind(data[0])) for index, term, data in found]
 
     def snapshot(self) -> Snapshot | None:
-        """The applied state, pinned for a follower that lags behind."""
+        """The applied state, pinned for a follower that lags behind. None: Raft is to ask again."""
         state = self._state
-        return Snapshot(state.index, state.term, self.members, self._pin())
+        pinned = self._pin()
+        return None if pinned is None else Snapshot(state.index, state.term, self.members, pinned)
 
 
 def _within(entries: list[Entry], bytes_max: int) -> list[Entry]:

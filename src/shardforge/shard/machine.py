@@ -75,6 +75,7 @@ class StateMachine:
         self._released = False
         """Whether engine and log are closed. A replica that could not be opened again stays so, and is asked about."""
         self._installing = False
+        self._writing_in_steps = False
         self.room = Room(surroundings.clock, surroundings.blocking, surroundings.disk)
         self._pins = Pins(surroundings.blocking, surroundings.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
@@ -172,8 +173,12 @@ class StateMachine:
         writes = application.finish(index)
         if application.has_pieces or _is_large(writes):  # a piece is synced
             steps = self.engine.write_in_steps(writes)
-            while await self._blocking.run(lambda: next(steps, _LAST)) is not _LAST:
-                pass
+            self._writing_in_steps = True
+            try:
+                while await self._blocking.run(lambda: next(steps, _LAST)) is not _LAST:
+                    pass
+            finally:
+                self._writing_in_steps = False
         else:
             self.engine.write(writes)
         self._written(application, index)
@@ -257,6 +262,10 @@ class StateMachine:
         """Keep the present state for another node; its number."""
         now = self._clock.monotonic_ns() / 1e9
         return str(self._pins.pin(self.engine, now)).encode()
+
+    def pin_applied_state(self) -> bytes | None:
+        """The same, unless a thread writes an entry: the engine may have it before `applied` says so."""
+        return None if self._writing_in_steps else self.pin_state()
 
     async def snapshot_piece(self, pin: int, after: bytes, node: NodeId) -> tuple[bytes, bool]:
         """A piece of a pinned state, for the node that pulls it, and whether it is the last."""

@@ -57,7 +57,7 @@ class GroupMember(StateMachine, ABC):
         state = found(self.engine, self._log, descriptor.voters)
         self.state = state
         members = membership_of(self.engine)
-        self._reader = LogReader(self._log, members, state, self.pin_state)
+        self._reader = LogReader(self._log, members, state, self.pin_applied_state)
         self._node = make_node(
             surroundings.node,
             self._reader,

@@ -14,7 +14,7 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.application import Application
-from shardforge.shard.command import Assemble, Begin, Command, Commit, Fragment, Outcome, decode
+from shardforge.shard.command import Assemble, Begin, Command, Commit, Fragment, Outcome, applied_of, decode
 from shardforge.shard.machine import STEP_BYTES
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
@@ -64,6 +64,35 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
         await store.close()
         blocking.close()
         directory.close()
+
+
+async def test_a_snapshot_has_the_state_of_its_entry_while_a_thread_writes(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(NoPeers, "has_older_nodes", lambda _: True)  # so that the value is one entry
+    offered = []
+
+    class Watching(ThreadBlocking):
+        """Asks for a snapshot whenever a thread has done something, before the replica hears of it."""
+
+        replica = None
+
+        async def run(self, *arguments, **options):
+            result = await super().run(*arguments, **options)
+            if self.replica is not None and (snapshot := self.replica._reader.snapshot()) is not None:
+                offered.append((snapshot.index, applied_of(self.replica.engine).index))
+            return result
+
+    directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), Watching(2)
+    store = await open_store(directory, Config(), SystemClock(), blocking)
+    blocking.replica = store.host.replicas[1]
+    await commit(store, {KEYS[0]: LARGE})
+    await commit(store, {KEYS[1]: b"later"})
+    after = blocking.replica._reader.snapshot()
+    blocking.replica = None
+    await store.close()
+    blocking.close()
+    directory.close()
+    assert after is not None
+    assert [pair for pair in offered if pair[0] != pair[1]] == []
 
 
 @pytest.mark.parametrize("how", ["whole", "refused", "left"])
