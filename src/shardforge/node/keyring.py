@@ -61,8 +61,15 @@ class Keyring:
         self._keep = keep
         self._new_secret = new_secret
         self._taking = asyncio.Lock()
+        self._held = asyncio.Event()
         calls.answer(KEY_STATE, self._on_state)
         calls.answer(GIVE_KEY, self._on_give)
+
+    async def held(self) -> ClusterKey:
+        """This node's key, as soon as it has one."""
+        if not self.key.secret:
+            await self._held.wait()
+        return self.key
 
     async def _on_state(self, _nothing: None) -> KeyState:
         return self.key.state
@@ -72,6 +79,7 @@ class Keyring:
             if replaces(given, self.key):
                 await self._keep(given)
                 self.key = given
+                self._held.set()
 
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
         """Return when every member requires the cluster's key. Only the leading node calls this."""
@@ -83,7 +91,7 @@ class Keyring:
         await self._give_to_all(key, members, clock)
 
     async def _stored(self, coordinator: Coordinator, clock: Clock, *, required: bool) -> ClusterKey:
-        """The key in the meta shard. The first leading node stores its own, or a new one."""
+        """The key in the meta shard, which this node takes. The first leading node stores its own, or a new one."""
         key = ClusterKey()
 
         async def write(transaction: Transaction) -> None:
@@ -98,6 +106,7 @@ class Keyring:
         while True:
             try:
                 await transact(coordinator, write)
+                await self._on_give(key)
             except DatabaseError as error:
                 log.debug("the cluster key is not stored yet: %s", error)
                 await clock.sleep(ROUND_SECONDS)

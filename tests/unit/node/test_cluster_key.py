@@ -16,6 +16,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node import Node
+from shardforge.node.keyring import Keyring
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.reports import pack, unpack
 from shardforge.server.peer.network import PeerNetwork
@@ -64,6 +65,24 @@ async def test_a_cluster_without_passwords_admits_anybody_and_one_with_a_passwor
         assert not await joins(node)
         assert not await joins(node, with_key(tmp_path, THEIRS.secret))
         assert await joins(node, with_key(tmp_path, SECRET))
+
+
+async def test_a_node_that_asks_to_join_before_the_cluster_has_a_key_is_given_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    distribute, asked = Keyring.distribute, asyncio.Event()
+
+    async def late(*arguments: object) -> None:
+        await asked.wait()
+        await node.clock.sleep(0.2)  # the slow disk of the founder
+        await distribute(*arguments)
+
+    monkeypatch.setattr(Keyring, "distribute", late)
+    async with running_node() as node:
+        await until(lambda: node.controller is not None)
+        asked.set()
+        admission = await node.admitting.admit(JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True))
+        assert admission.key.secret
 
 
 async def test_one_setting_lets_anybody_join_again() -> None:

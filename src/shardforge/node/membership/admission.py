@@ -100,6 +100,7 @@ class AdmissionService:
         controller = self._controller()
         if controller is None:
             raise _not_leading()
+        await self._keyring.held()  # a newcomer without the key would lose its connections once the key is required
         member = await controller.admit(
             request.token,
             request.address,
