@@ -67,6 +67,11 @@ def has_grown(before: float, now: float) -> bool:
     return now > before * (1 + _CHANGED_SHARE) + FEW_ROWS
 
 
+def has_doubled(before: float, now: float) -> bool:
+    """Whether a table has so many more rows that its plans may be bad. Less growth can wait."""
+    return now > before * _FACTOR + FEW_ROWS
+
+
 def has_drifted(old: TableStatistics, new: TableStatistics) -> bool:
     """Whether two samples of the same columns and indexes could lead to different plans."""
     if has_grown(old.rows, new.rows) or has_grown(new.rows, old.rows):

@@ -4,7 +4,7 @@ A table becomes a candidate when the leader term begins, when DDL changes it, an
 Without candidates the renewer waits for an event.
 
 Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
-It works half of the time at most, and about a fiftieth for tables that change without growing. A table without
+It works half of the time at most, and about a fiftieth for tables that change without doubling. A table without
 statistics makes bad plans, so for such tables it works four fifths of the time.
 """
 
@@ -33,6 +33,7 @@ from shardforge.sql.statistics.changes import ChangeCounts, Tally
 from shardforge.sql.statistics.differences import (
     changes_allowed,
     covers,
+    has_doubled,
     has_drifted,
     has_grown,
     have_same_parts,
@@ -53,7 +54,7 @@ DRIFT_SECONDS_MAX: Final = 60.0
 """While values keep changing, the time between two publications doubles up to this."""
 _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
-"""A table that has not grown is left alone for so many times as long as its sample took."""
+"""A table that has not doubled is left alone for so many times as long as its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
 _CHECK_ROWS: Final = 600
 """The size of the sample that tells whether an earlier leader term has left changes behind."""
@@ -107,7 +108,7 @@ class Renewer:
         self._candidates: dict[TablePlace, None] = {}
         self._unstored: dict[TablePlace, TableStatistics | None] = {}
         self._urgent = False
-        """Whether one of these must not wait: its table had no statistics, has grown, or has other indexes."""
+        """Whether one of these must not wait: its table had no statistics, has doubled, or has other indexes."""
         self._stored_at = -DRIFT_SECONDS_MAX
         self._drift_seconds = SAMPLES_APART_SECONDS
         self._wanted = asyncio.Event()
@@ -323,14 +324,14 @@ class Renewer:
                 del self._unstored[place]
             return
         tally.autoanalyses, tally.autoanalyzed_us = tally.autoanalyses + 1, self._clock.wall_us()
-        grown, complete = has_grown(0.0 if old is None else old.rows, found.rows), have_same_parts(before, found)
+        doubled, complete = has_doubled(0.0 if old is None else old.rows, found.rows), have_same_parts(before, found)
         if old is None or not complete or has_drifted(old, found):
             analyzed_us = 0 if before is None else before.analyzed_us
             self._unstored[place] = replace(found, analyzed_us=analyzed_us, autoanalyzed_us=tally.autoanalyzed_us)
-            self._urgent |= grown or (not complete and has_grown(0.0, found.rows))
+            self._urgent |= doubled or (not complete and has_grown(0.0, found.rows))
         else:
             self._unstored.pop(place, None)
-        if complete and not grown:
+        if complete and not doubled:
             watch.not_before += min(_PAUSE_SECONDS_MAX, (self._now() - began) * _STEADY_PAUSE * len(self._candidates))
 
     # ---- storing ---------------------------------------------------------------------------------
