@@ -18,7 +18,6 @@ from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.textsearch_names import name_of
-from shardforge.storedtypes import ENUM_OIDS, range_of, subtype_of
 
 
 @cache
@@ -109,6 +108,4 @@ def _constant(value: Any, oid: int) -> str:
         return f"'{quoted}'::{format_type(oid)}"
     if oid in (REGCONFIG, REGDICTIONARY):
         return f"'{name_of(value)}'::{format_type(oid)}"
-    if oid in ENUM_OIDS or subtype_of(oid) or range_of(oid):
-        return constant_text(value, oid, -1)
-    return f"{value}::{format_type(oid)}"
+    return constant_text(value, oid, -1)

@@ -90,3 +90,20 @@ async def test_the_nearest_points_pass_the_condition_of_a_partial_index(node: No
     await run(session, "ANALYZE p")
     query = "SELECT id FROM p WHERE state = 'true' ORDER BY at <-> point(0, 0) LIMIT 2"
     assert await run(session, query) == [(10,), (20,)]
+
+
+async def test_explain_shows_constants_as_sql_would_have_them() -> None:
+    shown = {
+        "doc @> '{\"a\": 1}'": "'{\"a\": 1}'::jsonb",
+        "tags && '{a,b}'": "'{a,b}'::text[]",
+        "gone > '2024-02-29'": "'2024-02-29'::date",
+        "took > '90 minutes'": "'01:30:00'::interval",
+        f"token = '{'0' * 32}'": "'00000000-0000-0000-0000-000000000000'::uuid",
+    }
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (doc jsonb, tags text[], gone date, took interval, token uuid)")
+        for condition, constant in shown.items():
+            assert constant in "\n".join(
+                line for (line,) in await run(session, f"EXPLAIN SELECT FROM t WHERE {condition}")
+            )
