@@ -50,6 +50,7 @@ _NODES = (
 KINDS = {name.strip(): re.escape(name) for name in _NODES} | {
     "buckets merged in order": "merged in order",
     "inverted index": r"Index Cond: .*(@>|&&|\?)",
+    "spans of row keys": "Row Key Cond: ",
     "nearest points": "Order By: ",
     "Branch": "Unless ",
     "Race": "Rival index|If that finds many rows",

@@ -33,6 +33,7 @@ class AccessReader:
         self.owns = self.space.owner() if access.whole else None
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
+        self.within = None if access.within is None else AccessReader(table, access.within, layout)
         self.single = access.single
         self.read = 0
         """The entries that it has read so far. EXPLAIN ANALYZE shows them, and has readers of its own."""

@@ -181,7 +181,8 @@ class Compiler:
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition
         )
-        return AdaptiveJoin(look_ups, hashing, hashed.after)
+        counted = [AccessReader(look_ups.right.node.table, access, {}) for access in hashed.counted]
+        return AdaptiveJoin(look_ups, hashing, hashed.after, counted, hashed.pace)
 
     def _adaptive(self, node: Node) -> Operator:
         match node:

@@ -1,7 +1,7 @@
 """Rows by the terms of an inverted index.
 
 All terms that a question needs are looked up side by side. Once the entries of one are all read, the rows are among
-them; the others are read on only while many are left. The condition itself is checked on the rows afterwards.
+them; the others are read on only while many are left. The scan checks the condition itself afterwards.
 """
 
 from __future__ import annotations
@@ -31,6 +31,15 @@ class InvertedReader:
         self.rows = IndexSpace(table, table.indexes[0])
         self._space = IndexSpace(table, access.index)
         self._searches = [(search, compile_expression(search.value, layout)) for search in access.searches]
+        only = access.searches[0] if len(access.searches) == 1 else None
+        self._is_exact = None if only is None else term_class(only.term_class, only.type_oid).is_exact
+        self.may_settle = None if only is None or self._is_exact is None else only.condition
+        """The condition that needs no check in the executions in which the reader `is_exact`."""
+
+    def is_exact(self, run: Run) -> bool:
+        """Whether all rows that it finds in this execution pass `may_settle`. Requires: no outer row is needed."""
+        value = self._searches[0][1]((), run)
+        return value is not None and self._is_exact is not None and self._is_exact(value)
 
     def question(self, row: Any, run: Run) -> tuple[bool, Question]:
         """(whether any row can pass, what is asked of them)."""

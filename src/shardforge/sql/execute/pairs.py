@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import MutableMapping
+from bisect import bisect_left
+from collections.abc import Iterable, MutableMapping
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import in_order
@@ -18,6 +19,8 @@ from shardforge.txn.coordinator import RemoteFilter
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
 """About so many entries of all spans are in memory while the spans are merged."""
+_SIEVED_MIN: Final = 8
+"""Fewer rows are fetched sooner than the spans of all buckets are made."""
 
 
 def pairs(
@@ -203,6 +206,20 @@ class Merged(Cursor):
         """It holds nothing between two reads."""
 
 
+def _to_fetch(reader: AccessReader, found: Iterable[bytes], run: Run, row: Any) -> list[bytes]:
+    """The row keys that an access has gathered, in order, without those outside its spans of the primary index."""
+    keys: list[bytes] = list(in_order(found))
+    if reader.within is None or len(keys) < _SIEVED_MIN:
+        return keys
+    kept: list[bytes] = []
+    done = 0
+    for start, end in sorted(reader.within.spans(row, run)):
+        first = bisect_left(keys, start, done)
+        done = bisect_left(keys, end, first)
+        kept += keys[first:done]
+    return kept
+
+
 class _Searched(Cursor):
     """The rows that an inverted index finds; all of the table where the question says nothing."""
 
@@ -211,6 +228,7 @@ class _Searched(Cursor):
         self._counts = run.exec.usage.of(reader.used)
         self._inverted = inverted
         self._run = run
+        self._row = row
         self._possible, self._question = inverted.question(row, run)
         self._owns = inverted.rows.owner() if self._question is None else None
         self._source: Cursor | None = None
@@ -223,7 +241,8 @@ class _Searched(Cursor):
             if self._question is None:
                 source = Spans(run, self._inverted.rows.whole())
             else:
-                source = Points(run, sorted(await self._inverted.row_keys(self._question, run)))
+                keys = await self._inverted.row_keys(self._question, run)
+                source = Points(run, _to_fetch(self._reader, keys, run, self._row))
             self._source = source
         while (found := await source.next(goal)) is not None:
             if owns is not None:
@@ -255,7 +274,8 @@ class _United(Cursor):
             keys: MutableMapping[bytes, None] = {}
             for arm in self._reader.arms:
                 keys = await self._with_arm(keys, arm)
-            source = self._source = Fetched(self._reader, Points(self._run, list(in_order(keys))), self._run, True)
+            wanted = _to_fetch(self._reader, keys, self._run, self._row)
+            source = self._source = Fetched(self._reader, Points(self._run, wanted), self._run, True)
         return await source.next(goal)
 
     async def _with_arm(self, keys: MutableMapping[bytes, None], arm: AccessReader) -> MutableMapping[bytes, None]:

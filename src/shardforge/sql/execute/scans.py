@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId
@@ -31,6 +33,7 @@ class TableScanOperator(Operator):
         self.node = node
         self.access = AccessReader(node.table, node.access, layout or {})
         self._condition = ScanCondition(node)
+        self._unsettled = self._without_search()
         self.reader: RowReader = self._condition.reader
         self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
         self._entries = EntryReader(node.table, node.access.index, node.attnums) if node.index_only else None
@@ -43,6 +46,14 @@ class TableScanOperator(Operator):
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()
+
+    def _without_search(self) -> ScanCondition | None:
+        """The condition for the executions in which an inverted index is exact; None where there can be none."""
+        inverted, node = self.access.inverted, self.node
+        if inverted is None or inverted.may_settle is None or node.condition is None:
+            return None
+        rest = [part for part in walk.conjuncts(node.condition) if part != inverted.may_settle]
+        return ScanCondition(replace(node, condition=walk.conjunction(rest)))
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
         """None where a remote filter would leave nothing out, or rows are not what is scanned."""
@@ -71,7 +82,12 @@ class TableScanOperator(Operator):
 
     def rows(self, found: Pairs, run: Run) -> list[Row]:
         """The rows of those pairs that pass the scan's condition."""
-        return self._condition.rows(found, run) if self.fetches else self.passing(self._of_entries(found), run)
+        if not self.fetches:
+            return self.passing(self._of_entries(found), run)
+        inverted, unsettled = self.access.inverted, self._unsettled
+        if unsettled is not None and inverted is not None and inverted.is_exact(run):
+            return unsettled.rows(found, run)
+        return self._condition.rows(found, run)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
         """The row of each pair; None where it does not pass."""

@@ -1,8 +1,9 @@
 """Operator classes of inverted indexes (GIN, and GiST over the same types): the terms of values and of conditions.
 
 An operator class gives the terms of an indexed value, and for each of its operators the question that the other operand
-puts: terms that a row must have, all or some of them. Rows found so are checked again by the condition itself, so a
-question may let too many rows pass, never too few. `None` is the question that every row passes.
+puts: terms that a row must have, all or some of them. Rows found so are checked again by the condition itself, unless
+the class knows the question to be exact. So a question may let too many rows pass, never too few. `None` is the
+question that every row passes.
 Source: PostgreSQL 15, src/backend/access/gin/ginarrayproc.c, utils/adt/jsonb_gin.c, contrib/pg_trgm/trgm_gin.c.
 """
 
@@ -64,6 +65,8 @@ class TermClass:
 
     terms: Callable[[Any], Iterable[bytes]]
     asks: Mapping[tuple[str, int], Ask] = field(default_factory=dict)
+    is_exact: Callable[[Any], bool] | None = None
+    """Whether the other operand asks for any of some terms, and every row that has one passes."""
 
 
 def _short(term: bytes) -> bytes:
@@ -297,8 +300,20 @@ def _search(_context: Any, query: str) -> Question:
     return _asked(parse_query(query))
 
 
+def _asks_for_any_word(query: str) -> bool:
+    """Whether a query has nothing but words and ORs. The index knows no weights and no positions."""
+    left = [parse_query(query)]
+    while left:
+        tree = left.pop()
+        if isinstance(tree, Both) and tree.op == "|":
+            left += (tree.left, tree.right)
+        elif not isinstance(tree, Word) or tree.weights:
+            return False
+    return True
+
+
 _CLASSES: Final = {
-    "tsvector_ops": TermClass(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}),
+    "tsvector_ops": TermClass(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}, _asks_for_any_word),
     "jsonb_ops": _jsonb(_json_terms, keys=True),
     "jsonb_path_ops": _jsonb(_json_paths, keys=False),
     "gin_hstore_ops": _HSTORE,

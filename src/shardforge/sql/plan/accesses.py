@@ -66,11 +66,18 @@ class Access:
     """The questions to an inverted index, instead of values and bounds."""
     arms: tuple[Access, ...] = ()
     """A union: the rows that any of these finds, each once. `index` is then the primary one."""
+    within: Access | None = None
+    """Of a union or a search: spans of the primary index, outside of which no row has to be fetched."""
 
     @property
     def whole(self) -> bool:
         """Whether everything is read."""
-        return not self.equal and self.low is None and self.high is None and not self.searches and not self.arms
+        return not self.equal and self.low is None and self.high is None and not self.gathers
+
+    @property
+    def gathers(self) -> bool:
+        """Whether the keys of all rows are found before the first row is fetched."""
+        return bool(self.arms or self.searches)
 
     @property
     def single(self) -> bool:

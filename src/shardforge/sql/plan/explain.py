@@ -159,6 +159,8 @@ class _Explainer:
                     yield f"Indexes: {', '.join(dict.fromkeys(arm.index.name for arm in access.arms))}"
                 if asked := access.asked:
                     yield f"Index Cond: {text.conjunction(asked)}"
+                if access.within is not None:
+                    yield f"Row Key Cond: {text.conjunction(access.within.asked)}"
                 if access.spans > 1:
                     merged = ", merged in order" if access.merged else ""
                     yield f"Buckets: {access.spans} seeks{merged}"

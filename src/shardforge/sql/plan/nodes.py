@@ -291,13 +291,18 @@ class NestedLoop(Node):
 
 
 class Hashed(NamedTuple):
-    """The hash join that takes the rest of the left rows when more than `after` have been looked up."""
+    """The hash join that takes the rest of the left rows when more than `after` have been looked up.
+
+    It takes them sooner if one of the `counted` accesses of its table has at most `pace` entries for each left row.
+    """
 
     after: int
     right: Node
     left_keys: tuple[Expression, ...]
     right_keys: tuple[Expression, ...]
     condition: Expression | None
+    counted: tuple[Access, ...]
+    pace: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

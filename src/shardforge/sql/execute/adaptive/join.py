@@ -1,22 +1,34 @@
-"""A join that looks its first left rows up, and leaves the others to a hash join if they turn out to be many."""
+"""A join that looks its first left rows up, and leaves the others to a hash join once that turns out cheaper."""
 
 from __future__ import annotations
 
+from typing import Final
+
+from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
 from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.joins import HashJoin
 from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.pairs import entries_up_to
+
+FIRST_ENTRIES: Final = 100
+"""The right side is not counted before so many of its entries would make hashing the cheaper way."""
+GROWTH: Final = 4
 
 
 class AdaptiveJoin(Operator):
     """See `nodes.Hashed`."""
 
-    def __init__(self, look_ups: IndexJoin, hashing: HashJoin, after: int) -> None:
+    def __init__(
+        self, look_ups: IndexJoin, hashing: HashJoin, after: int, counted: list[AccessReader], pace: float
+    ) -> None:
         super().__init__(look_ups.columns)
         self.look_ups = look_ups
         self.hashing = hashing
         self.after = after
+        self.counted = counted
+        self.pace = pace
         self.has_effects = look_ups.has_effects
 
     def first_scan(self) -> Operator | None:
@@ -27,21 +39,32 @@ class AdaptiveJoin(Operator):
 
 
 class _FirstRows(Cursor):
-    """The batches of a cursor until they exceed a number of rows. The batch that does is `kept`."""
+    """The batches of a cursor until hashing pays. The batch with which it does is `kept`."""
 
-    def __init__(self, source: Cursor, most: int) -> None:
+    def __init__(self, source: Cursor, join: AdaptiveJoin, run: Run) -> None:
         self._source = source
-        self._left = most
+        self._join = join
+        self._run = run
+        self._taken = 0
+        self._due = FIRST_ENTRIES
         self.kept: list[Row] | None = None
 
     async def next(self, goal: int) -> list[Row] | None:
         rows = await self._source.next(goal)
         if rows is not None:
-            self._left -= len(rows)
-            if self._left < 0:
+            self._taken += len(rows)
+            most = int(self._taken * self._join.pace)
+            if self._taken > self._join.after or (most >= self._due and await self._right_has_at_most(most)):
                 self.kept = rows
                 return None
         return rows
+
+    async def _right_has_at_most(self, most: int) -> bool:
+        self._due = GROWTH * most
+        for access in self._join.counted:
+            if await entries_up_to(access, self._run, most) <= most:
+                return True
+        return False
 
     def close(self) -> None:
         """Its source goes on."""
@@ -52,7 +75,7 @@ class _Adapting(Cursor):
         self._join = join
         self._run = run
         self._lefts = join.look_ups.left.open(run)
-        self._first = _FirstRows(self._lefts, join.after)
+        self._first = _FirstRows(self._lefts, join, run)
         self._joined = join.look_ups.open_over(self._first, run)
 
     async def next(self, goal: int) -> list[Row] | None:

@@ -17,6 +17,7 @@ from typing import Any, Final
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discreet
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
@@ -136,8 +137,9 @@ class Step:
             building = right.cost + right.rows * costs.KEEP
             # Half of the hash table's cost goes into look-ups first, so no size costs more than thrice the better way.
             after = max(round(building / each / 2), _LOOKUPS_MIN)
+            pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)
-            hashed = nodes.Hashed(after, right, lefts, rights, walk.conjunction(rest))
+            hashed = nodes.Hashed(after, right, lefts, rights, walk.conjunction(rest), _narrowed(right), pace)
             if left.rows > after:
                 work = after * each + building + left.rows * (costs.PASS + self._tests)
         return nodes.IndexJoin(
@@ -238,6 +240,18 @@ def _as_table(relation: Relation) -> tuple[tree.Scan, list[Expression], list[Exp
     if isinstance(relation, tree.Filter):
         relation, own = relation.input, walk.conjuncts(relation.condition)
     return (relation, own, late) if isinstance(relation, tree.Scan) and not relation.part else None
+
+
+def _narrowed(node: Node) -> tuple[Access, ...]:
+    """The accesses by which a plan of one table may read far fewer rows than the mean of its parameters gives."""
+    match node:
+        case nodes.TableScan(access=access) if not access.whole:
+            return (access,)
+        case nodes.Race(scan=scan, rivals=rivals):
+            return (*_narrowed(scan), *(rival.access for rival in rivals))
+        case nodes.Project(input=inner):
+            return _narrowed(inner)
+    return ()
 
 
 def _is_certain(node: Node) -> bool:

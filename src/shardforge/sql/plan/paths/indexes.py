@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from shardforge.keys import BUCKETS, is_shape, width_classes
@@ -69,7 +69,26 @@ def paths_of(context: PlanContext, places: Places, conditions: Sequence[Expressi
         found += _index_paths(context, places, conditions)
         if "index_unions" not in context.off:
             found += _unions(context, places, conditions)
+        if "row_key_spans" not in context.off:
+            found = _within_row_keys(found)
     return found
+
+
+def _within_row_keys(paths: list[Path]) -> list[Path]:
+    """The paths, with the spans of the primary index for those that gather row keys first.
+
+    A tenant that leads the primary key thus narrows an inverted index that does not have the tenant.
+    """
+    spanned = (path for path in paths if path.used and path.guard is TRUE and not path.access.gathers)
+    own = next((path for path in spanned if path.access.index.primary and not path.access.point), None)
+    if own is None:
+        return paths
+    return [
+        replace(path, access=replace(path.access, within=own.access))
+        if path.access.gathers and not own.used <= path.used
+        else path
+        for path in paths
+    ]
 
 
 def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
@@ -211,15 +230,16 @@ def _unions(context: PlanContext, places: Places, conditions: Sequence[Expressio
         for arm in arms:
             parts = walk.conjuncts(arm)
             own = set(map(id, parts))
-            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.guard is TRUE and p.used & own]
+            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.used & own]
             if not paths:
                 break
-            found.append(min(paths, key=Path.cost))
+            found.append(min(paths, key=lambda path: (path.guard is not TRUE, path.cost())))
         else:
             access = Access(places.scan.table.indexes[0], arms=tuple(p.access for p in found), asked=(condition,))
             used = frozenset.intersection(*(path.used for path in found)) | {id(condition)}
             seeks = sum(path.seeks for path in found if not (path.access.point and path.access.index.primary))
-            yield Path(access, sum(path.entries for path in found), seeks, used)
+            guard = joined("and", (path.guard for path in found))
+            yield Path(access, sum(path.entries for path in found), seeks, used, guard)
 
 
 def readable(index: Index) -> bool:

@@ -146,12 +146,11 @@ class _Reader:
         # A change takes all columns, and reads its rows again by their keys.
         may_cover = scan.passed is not None and "index_only_scans" not in self._context.off
         index_only = may_cover and is_covered(scan, access, numbers)
-        gathers = bool(access.arms or access.searches)
         return nodes.TableScan(
             columns=columns,
             rows=self._rows,
             order=order,
-            startup=path.cost(fetches=False) if gathers else costs.SEEK * (path.seeks if access.merged else 1),
+            startup=path.cost(fetches=False) if access.gathers else costs.SEEK * (path.seeks if access.merged else 1),
             cost=max(path.cost(fetches=not index_only), costs.SEEK) + path.entries * costs.evaluation(rest),
             table=scan.table,
             alias=scan.alias,
@@ -234,4 +233,4 @@ def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:
 
 
 def _has_values(access: Access) -> bool:
-    return bool(access.low or access.high or access.searches or access.arms)
+    return bool(access.low or access.high or access.gathers)
