@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Collection, MutableMapping
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import in_order
@@ -206,7 +206,7 @@ class Merged(Cursor):
         """It holds nothing between two reads."""
 
 
-def _to_fetch(reader: AccessReader, found: Iterable[bytes], run: Run, row: Any) -> list[bytes]:
+def _to_fetch(reader: AccessReader, found: Collection[bytes], run: Run, row: Any) -> list[bytes]:
     """The row keys that an access has gathered, in order, without those outside its spans of the primary index."""
     keys: list[bytes] = list(in_order(found))
     if reader.within is None or len(keys) < _SIEVED_MIN:
