@@ -11,6 +11,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan.comparisons import strategy_of
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.types import oids
+from shardforge.storedtypes import element_of
 
 ROW: Final = 0.8
 """A row of a table that is read in order."""
@@ -29,6 +30,8 @@ PASS: Final = 0.3
 
 _COMPARISON: Final = 0.15
 _CALL: Final = 1.0
+_ARRAY: Final = 6.0
+"""An array that is decoded and looked through."""
 _ROUTINE: Final = 30.0
 """A function of users, or the parser of text search."""
 
@@ -64,6 +67,8 @@ def evaluation(expressions: Iterable[tree.Expression]) -> float:
         if isinstance(node, tree.Call | tree.ScalarArrayOp):
             is_slow = node.proc >= FIRST_USER_OID or node.type == oids.TSVECTOR
             cost += _ROUTINE if is_slow else _COMPARISON if strategy_of(node.proc) else _CALL
+        elif isinstance(node, tree.ColumnRef) and element_of(node.type):
+            cost += _ARRAY
     return cost
 
 

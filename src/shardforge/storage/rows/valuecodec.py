@@ -444,6 +444,9 @@ def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
     return encode, decode
 
 
+_SHORT_BYTES: Final = 1024
+
+
 def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
     """Where each item ends, and then the items."""
     encode_item, decode_item = codec
@@ -460,6 +463,12 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
 
     def decode(data: bytes, at: int, count: int, nulls: bytes) -> Sequence[Any]:
         body = at + 4 * count
+        if not nulls and len(data) <= _SHORT_BYTES:  # the commonest array: a few tags
+            start, items = body, []
+            for end in struct.unpack_from(f"<{count}I", data, at):
+                items.append(decode_item(data[start : body + end]))
+                start = body + end
+            return tuple(items)
 
         def portion(first: int, some: int, bitmap: int) -> Sequence[Any]:
             start = _COUNT.unpack_from(data, at + 4 * (first - 1))[0] if first else 0

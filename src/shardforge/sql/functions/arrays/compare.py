@@ -7,7 +7,7 @@ overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
@@ -20,6 +20,9 @@ from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.values import Array
 
 Key = Callable[[Any], Any]
+
+_SHORT: Final = 16
+"""So few elements are compared with each other sooner than a set of them is made."""
 
 
 def element_key(array_oid: int) -> Key:
@@ -79,6 +82,9 @@ def _has_all(key: Key, array: Array, wanted: Array) -> bool:
     """Whether each element of `wanted` is in the array."""
     if None in wanted.elements:
         return False
+    if len(array.elements) <= _SHORT and len(wanted.elements) <= _SHORT:
+        present = [key(item) for item in array.elements if item is not None]
+        return all(map(present.__contains__, map(key, wanted.elements)))
     missing = key_set(_keys(key, wanted))
     left = len(missing)
     for found in _keys(key, array) if left else ():
