@@ -43,6 +43,19 @@ async def test_parts_in_order_are_merged_and_only_their_first_rows_are_read() ->
             assert await rows_read(session) - before < 200, query
 
 
+async def test_the_order_of_merged_parts_may_name_the_one_row_that_they_are_joined_to() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            f"""{SCHEMA} CREATE TABLE pin (id int PRIMARY KEY, who int); INSERT INTO pin VALUES (1, 7); ANALYZE""",
+        )
+        query = "SELECT e.id FROM pin p JOIN event e ON e.who = p.who WHERE p.id = 1 ORDER BY p.id, at, e.id LIMIT 3"
+        assert "Merge Append" in str(await run(session, f"EXPLAIN {query}"))
+        expected = sorted(range(7, 1201, 30), key=lambda n: (n * 7 % 400, n))[:3]
+        assert [row[0] for row in await run(session, query)] == expected
+
+
 async def test_exists_over_a_limit_that_leaves_no_row_is_false() -> None:
     async with running_node() as node:
         session = session_of(node)

@@ -107,7 +107,7 @@ class Step:
                 self._laterals[want.rows] = right
         if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
             return  # no index helps: under a LIMIT that is reached late, all would be read for each left row
-        joined = self._lateral(left, right, sought, [])
+        joined = self._lateral(left, right, sought, [], want.order)
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
 
     def _rows(self, left: Node) -> float:
@@ -202,9 +202,17 @@ class Step:
             **self._common(left, right),
         )
 
-    def _lateral(self, left: Node, right: Node, relation: Relation, conditions: list[Expression]) -> Node:
+    def _lateral(
+        self,
+        left: Node,
+        right: Node,
+        relation: Relation,
+        conditions: list[Expression],
+        order: tuple[tree.SortKey, ...] = (),
+    ) -> Node:
+        """`right`, the plan of `relation`, runs for each left row. Its `order` may name columns of that row."""
         each = costs.RERUN + (cost_of_first(right, 1.0) if self._first_only else right.cost)
-        free = free_columns(relation)
+        free = free_columns(relation) | (walk.references(order) & frozenset(left.columns))
         if not free:  # it runs again all the same, which a nested loop without an outer column would not
             free = frozenset(left.columns[:1])
         return nodes.NestedLoop(
