@@ -388,12 +388,12 @@ class CommitProcess:
         if outcome is Outcome.APPLIED:
             streamed = self._transaction.streamed
             if streamed is not None and streamed.files:
-                self._coordinator.spawn(self._end_loaded(streamed.files))
+                self._transaction.unlocking = self._coordinator.spawn(self._end_loaded(streamed.files))
                 return
             if self.large:
                 for part in self._prepared_parts:
                     part.current_commit().committed = True
-                self._coordinator.spawn(self._end_large())
+                self._transaction.unlocking = self._coordinator.spawn(self._end_large())
                 return
             self._resolve()
         self._end(outcome)
@@ -410,7 +410,7 @@ class CommitProcess:
         await self._end_large()
 
     async def _end_large(self) -> None:
-        """Answer at once; the rest takes a while, and lets others run between its steps."""
+        """Show the outcome at once; the rest takes a while, and lets others run between its steps."""
         if self._coordinator.feeds:
             written = self._transaction.written()
             while portion := [key for key, _ in islice(written, STEP)]:

@@ -280,13 +280,12 @@ class Coordinator:
         """Whether the transaction's intents are this coordinator's business."""
         return txn in self.committing or txn in self.streaming
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run what ends a commit in the background."""
-        self._keep(asyncio.create_task(preemptible(work)))
-
-    def _keep(self, task: asyncio.Task[None]) -> None:
+        task = asyncio.create_task(preemptible(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def committed(self, transaction: Transaction, timestamp: Timestamp) -> None:
         """The writes are applied: versions below them are garbage once nobody reads them."""
@@ -339,8 +338,7 @@ class Coordinator:
         locks = transaction.locks
         if len(locks) > LOCKS_A_TURN:
             transaction.locks = KeyTable()
-            transaction.unlocking = asyncio.create_task(preemptible(_released(locks, transaction.id)))
-            self._keep(transaction.unlocking)
+            transaction.unlocking = self.spawn(_released(locks, transaction.id))
         elif locks:
             txn = transaction.id
             transaction.locks = KeyTable()

@@ -569,7 +569,7 @@ class Transaction:
             await self._coordinator.commit(self)
         else:
             self._coordinator.finish(self)
-        if self.unlocking is not None:  # the session's next transaction must not meet them
+        if self.unlocking is not None:  # NOWAIT and SKIP LOCKED must not meet them after the answer
             await asyncio.wait({self.unlocking})
 
     async def rollback(self) -> None:

@@ -84,3 +84,12 @@ async def test_a_statement_that_begins_again_keeps_only_its_last_choice() -> Non
         await until(lambda: len(both.node.instance.store.coordinator.waits))
         await one.execute("COMMIT")
         assert {await waiting, await one.fetchval(f"{TAKE} LIMIT 1")} == {0, 1}
+
+
+async def test_no_row_of_a_large_transaction_is_locked_once_its_commit_is_answered() -> None:
+    async with pair() as both:
+        one = await both.connect_to_leader()
+        await one.execute("CREATE TABLE job (id int PRIMARY KEY); INSERT INTO job VALUES (0)")
+        await one.execute("INSERT INTO job SELECT generate_series(1, 20000)")
+        assert await one.fetchval("SELECT id FROM job WHERE id = 20000 FOR UPDATE NOWAIT") == 20000
+        assert await one.fetchval("SELECT id FROM job WHERE id > 0 ORDER BY id FOR UPDATE SKIP LOCKED LIMIT 1") == 1
