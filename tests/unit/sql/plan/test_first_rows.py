@@ -39,6 +39,8 @@ QUERIES = (
     " ORDER BY at LIMIT 3",
     "SELECT post.id, last.at FROM post LEFT JOIN LATERAL (SELECT at FROM note WHERE post = post.id ORDER BY at DESC"
     " LIMIT 1) last ON true ORDER BY post.id DESC LIMIT 3",
+    "SELECT id FROM post WHERE place = 1 AND NOT EXISTS (SELECT FROM author a WHERE post.at IS NULL"
+    " AND a.name = post.place::text) ORDER BY at LIMIT 3 FOR UPDATE SKIP LOCKED",
 )
 
 

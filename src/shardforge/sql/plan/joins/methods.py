@@ -34,6 +34,8 @@ from shardforge.sql.plan.rules.pushdown import push_down_conditions
 _ONE: Final = Want(rows=1.0)
 _RERUN_MAX: Final = 200.0
 """An input that costs no more may be read whole for each left row."""
+_PASSING_MIN: Final = 0.001
+"""A sample does not show that a condition holds more seldom."""
 _LOOKUPS_MIN: Final = 50
 """So many rows are looked up in any case: the statistics of a small table may be old."""
 
@@ -105,6 +107,11 @@ class Step:
             right = self._context.build(sought, want)
             if not want.order:
                 self._laterals[want.rows] = right
+        # A condition on the left row alone is tested first, and spares the input where it fails.
+        gates = [c for c in self._conditions if not walk.references(c) & self._item.columns]
+        passing = max(self._context.estimates.share(gates), _PASSING_MIN)
+        if passing < 1:
+            right = replace(right, startup=right.startup * passing, cost=right.cost * passing)
         if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
             return  # no index helps: under a LIMIT that is reached late, all would be read for each left row
         joined = self._lateral(left, right, sought, [], want.order)
