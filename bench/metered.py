@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import psycopg
 
-from bench.servers import children_of
+from bench.servers import children_of, process_clock
 from bench.templates import filled
 
 Answer = list[tuple[bytes | None, ...]]
@@ -48,7 +48,7 @@ class MeteredSession:
     def cpu_seconds(self) -> float:
         """The processor time so far."""
         time.sleep(0.001)  # Linux brings a process's clock up to date when the process stops running
-        return _process_clock(self._pid)
+        return process_clock(self._pid)
 
     def wait_until_idle(self) -> None:
         """Wait for the end of work in the background, such as sampling a table, which no statement is to pay for."""
@@ -56,14 +56,9 @@ class MeteredSession:
         processes = [self._pid, *children_of(self._pid)]
         while time.monotonic() < deadline:
             try:
-                before = sum(map(_process_clock, processes))
+                before = sum(map(process_clock, processes))
                 time.sleep(step)
-                if sum(map(_process_clock, processes)) - before < IDLE_SHARE * step:
+                if sum(map(process_clock, processes)) - before < IDLE_SHARE * step:
                     return
             except OSError:  # a worker has ended
                 processes = [self._pid, *children_of(self._pid)]
-
-
-def _process_clock(pid: int) -> float:
-    """The clock that clock_getcpuclockid(3) names. It counts nanoseconds, where /proc counts hundredths of a second."""
-    return time.clock_gettime(~pid << 3 | 2)

@@ -63,11 +63,11 @@ class Running:
 
     def cpu_seconds(self) -> float:
         """Processor time that the server and its children have had, those that ended included."""
-        return sum(self.cpu_seconds_each())
+        return sum(self.cpu_seconds_by_pid().values())
 
-    def cpu_seconds_each(self) -> list[float]:
-        """The same of each living child, and last of the server itself."""
-        return [cpu_ticks(stat) / os.sysconf("SC_CLK_TCK") for stat in self._told("stat")]
+    def cpu_seconds_by_pid(self) -> dict[int, float]:
+        """The same of each living child, and of the server itself."""
+        return {int(stat.split()[0]): _cpu_seconds(stat) for stat in self._told("stat")}
 
     def _told(self, name: str) -> Iterator[str]:
         """What the kernel tells of the server and of those children that live."""
@@ -107,6 +107,20 @@ def cpu_ticks(stat: str) -> int:
     """User and system time, with that of children waited for, in a line of /proc/PID/stat."""
     after_name = stat.rpartition(")")[2].split()
     return sum(int(field) for field in after_name[11:15])
+
+
+def process_clock(pid: int) -> float:
+    """The clock that clock_getcpuclockid(3) names. It counts nanoseconds, where /proc counts hundredths of a second."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def _cpu_seconds(stat: str) -> float:
+    """The time of the process of a line of /proc/PID/stat, with that of children waited for."""
+    ticks, second = [int(field) for field in stat.rpartition(")")[2].split()[11:15]], os.sysconf("SC_CLK_TCK")
+    try:
+        return process_clock(int(stat.split(maxsplit=1)[0])) + sum(ticks[2:]) / second
+    except OSError:  # it ended just now
+        return sum(ticks) / second
 
 
 def _memory_kb(rollup: str) -> dict[str, int]:
