@@ -41,7 +41,10 @@ COMPILED: Final = {
         "backend connection control conversation extended flow frontend journal output remote "
         "remote_statements row_writer rows statement_timer upstream"
     ),
-    "shard": "application consensus log machine member peers pending proposals replica router weights",
+    "shard": (
+        "application consensus flushing full_disk log machine member peers pending proposals replica router turns "
+        "weights"
+    ),
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (
@@ -69,8 +72,9 @@ COMPILED: Final = {
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "txn": (
-        "commit commit_part conditional_locks coordinator deadlock followed following lease locks newest oracle "
-        "participant point_reads replica_store rows scan snapshots spans standby timestamps transaction waits writes"
+        "commit commit_part conditional_locks coordinator deadlock followed following garbage lease locks newest "
+        "oracle participant point_reads replica_store resolution rows scan snapshots spans standby timestamps "
+        "transaction waits writes"
     ),
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""

@@ -255,8 +255,20 @@ def test_a_split_cache_keeps_its_entries() -> None:
     for n in range(300):
         parent.wrote(b"%03d" % n, n + 1, bytes(50))
     before = {key: parent.get(key) for key in (b"%03d" % n for n in range(300))}
-    parent.move(b"200", child)
+    parent.share_with(child)
     for key, entry in before.items():
-        owner, other = (child, parent) if key >= b"200" else (parent, child)
-        assert owner.get(key) == entry
-        assert other.get(key) is None
+        assert (child if key >= b"200" else parent).get(key) == entry
+
+
+def test_each_half_of_a_split_cache_forgets_and_learns_by_itself() -> None:
+    memory = CacheMemory(20_000)
+    parent, child = NewestCache(memory), NewestCache(memory)
+    for n in range(60):
+        parent.wrote(b"%03d" % n, 1, b"old")
+    parent.share_with(child)
+    child.clear()
+    assert child.get(b"059") is None
+    for n in range(200):  # the shared tables are freed meanwhile, and generations turn
+        parent.wrote(b"%03d" % (n % 30), n + 2, b"new")
+        child.wrote(b"5%03d" % n, n + 2, b"new")
+        assert parent.get(b"%03d" % (n % 30)) in (None, (n + 2, b"new"))

@@ -33,6 +33,7 @@ from shardforge.shard.snapshot.rate_limit import Pace
 from shardforge.shard.snapshot.service import States
 from shardforge.shard.space import NodeSpace
 from shardforge.shard.surroundings import LogCounters, ReplicaOptions, Surroundings
+from shardforge.shard.turns import Turns
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
@@ -128,6 +129,7 @@ class Host:
             self.disk,
             CacheMemory(options.cache_bytes),
             self.decisions,
+            Turns(clock),
         )
         network.on_frame(self._on_frame)
         network.on_lost(self._on_lost)
@@ -347,7 +349,7 @@ class Host:
                 return  # it was removed from this node since: its group has no member here
             child = Replica(shard, forked[0], self._with, forked[1:])
             self._replicas[shard.id] = child
-            parent.cache.move(shard.span.start, child.cache)
+            parent.cache.share_with(child.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span
             parent.tidy(mvcc.everything_of(high.start, high.end))

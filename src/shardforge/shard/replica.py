@@ -1,9 +1,9 @@
 """One copy of a shard on this node: its pump, and what it does as the leader.
 
 Beneath it are its place in the group (`member`) and what it holds (`machine`). Proposals queue up while the log's
-fdatasync is under way and for a few iterations of the loop; then everything queued becomes one entry, one append, one
-fdatasync (group commit), which the followers' run beside. Committed entries are applied in order, each as one engine
-batch with the applied index in it; only then is a proposer told.
+fdatasync is under way and until the node's next turn (`turns`); then everything queued becomes one entry, one append,
+one fdatasync (group commit), which the followers' run beside. Committed entries are applied in order, each as one
+engine batch with the applied index in it; only then is a proposer told.
 
     propose -> [queue] -> entry -> log append + send -> fdatasync -> quorum -> apply -> done(outcome)
 
@@ -60,11 +60,8 @@ from shardforge.storage.files import NoSpaceError
 
 _log = logging.getLogger("shardforge.shard")
 
-DEFER_SECONDS = 0.01
+DEFER_SECONDS = 0.05
 """How long background commands wait for company."""
-GATHER_TURNS = 4
-GATHER_NS = 2_000_000
-"""How long the first command of an entry waits for others: so many iterations of the loop, and no longer than this."""
 RUN_BYTES = 32 * 1024
 """Small commits of so many bytes in all are applied at once."""
 TURN_BYTES = 4 * 1024
@@ -104,6 +101,7 @@ class Replica(GroupMember):
             done(Outcome.UNKNOWN)
             return
         self._proposals.add(Proposal(command, done, stored))
+        self._with.turns.note_command()
         self._wake_pump()
 
     def defer(self, command: Command, done: Done) -> None:
@@ -215,7 +213,7 @@ class Replica(GroupMember):
     async def _turn(self) -> None:
         """One group commit: what is queued becomes durable, then what is committed is applied."""
         if self._proposals.queued:
-            await self._gather()
+            await self._with.turns.next()
             proposals, size = self._proposals.next()
             if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
                 await asyncio.sleep(0)
@@ -279,17 +277,6 @@ class Replica(GroupMember):
         grows = any(stores_values(proposal.command) for proposal in proposals)
         refuses = await self.room.admit(self._log, size, alone=self.alone, grows=grows)
         return refuses is not None and self._proposals.refuse(refuses)
-
-    async def _gather(self) -> None:
-        """Yield a few times: what arrives meanwhile shares the entry, its sync and its messages.
-
-        Iterations of a loop that has nothing else to do take microseconds, and those of a busy one bring more commands.
-        """
-        until_ns = self._clock.monotonic_ns() + GATHER_NS
-        for _ in range(GATHER_TURNS):
-            await asyncio.sleep(0)
-            if self._clock.monotonic_ns() >= until_ns:
-                return
 
     def _propose(self, proposals: list[Proposal], data: bytes) -> None:
         """Let proposals be an entry."""

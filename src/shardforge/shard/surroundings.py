@@ -14,6 +14,7 @@ from shardforge.shard.peers import Outbox
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.space import NodeSpace
+from shardforge.shard.turns import Turns
 from shardforge.storage.newest_cache import CacheMemory
 
 if TYPE_CHECKING:
@@ -79,3 +80,4 @@ class Surroundings(NamedTuple):
     cache_memory: CacheMemory
     """The memory that the replicas' caches share."""
     decisions: Decisions
+    turns: Turns

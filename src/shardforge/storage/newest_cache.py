@@ -6,8 +6,8 @@ engine. Two generations stand in for least-recently-used: a hit in the old one m
 young one; when the young ones of all caches that share a `CacheMemory` have filled half of it, they become the
 old ones. What was in those is freed little by little: all at once would hold up the event loop.
 
-Invariant: for every entry, its version equals `mvcc.newest` of the engine, unless that version was
-collected (then it is a tombstone here and absent there: both read as "no row").
+Invariant: for every entry of the shard's keys, its version equals `mvcc.newest` of the engine, unless that version
+was collected (then it is a tombstone here and absent there: both read as "no row").
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
+from shardforge.scheduler.keytables import KeyTable
 
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). Timestamp 0 with None: the key has no version."""
@@ -127,15 +127,10 @@ class NewestCache:
                 self._memory.filled -= _size(key, entry)
             self.old.pop(key)
 
-    def move(self, start: bytes, other: NewestCache) -> None:
-        """Hand the keys from `start` on to another replica's cache: the shard was split there."""
+    def share_with(self, other: NewestCache) -> None:
+        """The shard was split: the new one's cache begins with the same tables, and each asks only for its own keys."""
         assert other._memory is self._memory, "caches of one node"
-        if len(self) > KEYS_MAX:  # to look at them all would hold up the event loop
-            self.clear()
-        for mine, theirs in ((self.old, other.old), (self.young, other.young)):
-            for key in [key for key in mine if key >= start]:
-                theirs[key] = mine[key]
-                del mine[key]
+        other.young, other.old = self.young, self.old
         self.writes += 1
 
     def clear(self) -> None:
