@@ -274,7 +274,11 @@ class Model:
     def crowded(self) -> list[ShardId]:
         """Shards whose voters share more places than they have to."""
         view = self.view()
-        return [shard.id for shard in self.shards.values() if view.crowding(_nodes(shard.members.voters)) > view.best]
+        return [
+            shard.id
+            for shard in self.shards.values()
+            if view.crowding(_nodes(shard.members.voters)) > view.best[view.voters_wanted(shard.id)]
+        ]
 
     def led(self) -> dict[NodeId, float]:
         """What each node's leaderships weigh."""

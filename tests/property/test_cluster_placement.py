@@ -247,7 +247,7 @@ def views(draw: st.DrawFn) -> View:
 def test_the_greedy_choice_is_as_little_crowded_as_any(view: View) -> None:
     count = min(view.factor, len(view.able))
     every = [view.crowding(nodes) for nodes in combinations(sorted(view.able), count)]
-    assert view.best == min(every)
+    assert view.best[view.factor] == min(every)
     chosen = choose(view, (), view.able, count, {})
     assert view.crowding(chosen) == min(every)
 
@@ -263,7 +263,7 @@ def test_who_is_more_crowded_than_need_be_has_a_move_that_helps(view: View) -> N
             for rest in [[node for node in nodes if node != source]]
             for target in view.able - set(nodes)
         ]
-        assert any(helped) == (view.crowding(nodes) > view.best)
+        assert any(helped) == (view.crowding(nodes) > view.best[view.factor])
 
 
 def test_bytes_are_counted_where_they_will_be() -> None:

@@ -1,9 +1,10 @@
 """Where the replicas of one shard belong: what breaks a rule, what is better, and the goal that follows.
 
-Every shard has `replication.factor` voters of its own. A node's locality is a list of tags from the widest to the
-narrowest place ("zone=a,host=h1"); two nodes share as much as their lists begin alike, and a node without tags shares
-nothing. Replicas are *crowded* where pairs of them share a place, counted place by place, the widest first: so losing
-the widest place costs as few votes as possible, and a majority only where nothing else is possible.
+Every shard has `replication.factor` voters of its own. The meta shard has five where five nodes can vote, because
+nothing is served without it. A node's locality is a list of tags from the widest to the narrowest place
+("zone=a,host=h1"); two nodes share as much as their lists begin alike, and a node without tags shares nothing.
+Replicas are *crowded* where pairs of them share a place, counted place by place, the widest first: so losing the
+widest place costs as few votes as possible, and a majority only where nothing else is possible.
 Who votes already goes on, unless it leaves, or is down and another can take its place. Being crowded is no reason to
 drop a voter here: that is repaired by moves (`rebalance.py`), a few at a time, because new tags concern all shards.
 Invariants as in `goal.py`, whose `next_step` carries out one goal as well as another.
@@ -18,8 +19,10 @@ from typing import NamedTuple
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import ACTIVE, Member, odd, present
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
+
+META_VOTERS = 5
 
 Crowding = tuple[int, ...]
 """Pairs that share a place of each width, the widest first; the smaller the better."""
@@ -84,9 +87,29 @@ class View:
         self.places = _Places({member.id: places(member.locality) for member in active})
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
-        ideal = choose(self, (), self.ready, factor, dict.fromkeys(self.ready, 0))
-        self.best = self.crowding(ideal)
-        """How crowded `factor` voters have to be."""
+        self._meta_voters = META_VOTERS if self._five_are_safer() else factor
+        self.best = {
+            count: self.crowding(choose(self, (), self.ready, count, {})) for count in {factor, self._meta_voters}
+        }
+        """How crowded so many voters have to be."""
+
+    def _five_are_safer(self) -> bool:
+        """Whether five voters bear two lost nodes, and the loss of each place that `factor` voters would bear."""
+        if not 1 < self.factor < META_VOTERS <= len(self.able):
+            return False
+        return self._bears_loss(META_VOTERS) >= self._bears_loss(self.factor)
+
+    def _bears_loss(self, count: int) -> list[bool]:
+        """For each width of places, the widest first: whether the best voters keep a majority without any one."""
+        chosen: list[NodeId] = []
+        for _ in range(count):  # not by `choose`: the number of voters must not change with who answers
+            chosen.append(min(self.able - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
+        crowds = [self.crowd(node, chosen) for node in chosen]
+        return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
+
+    def voters_wanted(self, shard: ShardId) -> int:
+        """How many voters a shard is to have."""
+        return self._meta_voters if shard == META_SHARD else self.factor
 
     def crowd(self, node: NodeId, others: Iterable[NodeId]) -> Crowding:
         """How many of the others share each of a node's places."""
@@ -109,11 +132,12 @@ class View:
             totals[depth] = sum(count * (count - 1) // 2 for count in counts)
         return tuple(totals)
 
-    def settled(self, members: ConfState) -> bool:
-        """Whether nothing but moves is to be done: `factor` voters that are up, and the observers that are."""
+    def settled(self, shard: ShardState) -> bool:
+        """Whether nothing but moves is to be done: all its voters are there and up, as are the observers."""
+        members = shard.members
         return (
             not members.voters_outgoing
-            and len(members.voters) == self.factor
+            and len(members.voters) == self.voters_wanted(shard.id)
             and self.up.issuperset(members.voters)
             and self._wanted.issubset(members.learners)
             and self.observers.issuperset(members.learners)
@@ -155,9 +179,9 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     takes its place, because fewer voters would bear fewer losses, but only as long as those that are not down
     outnumber it.
     """
-    members, factor = shard.members, view.factor
+    members, factor = shard.members, view.voters_wanted(shard.id)
     voters, holders = voters_of(members), nodes_of(members)
-    stay = _stay(view, members, held, shard.leader)
+    stay = _stay(view, shard, factor, held)
     up = stay + choose(view, stay, view.up, factor - len(stay), held, holders)
     lost = sorted(view.able & view.sight.down & holders, key=lambda n: (n not in voters, n))
     lost = lost[: factor - len(up)]
@@ -172,18 +196,19 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     return Goal(frozenset(chosen), frozenset(up + lost) - frozenset(chosen) | observers)
 
 
-def _stay(view: View, members: ConfState, held: Mapping[NodeId, int], leader: NodeId | None) -> list[NodeId]:
+def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]) -> list[NodeId]:
     """The voters that may stay: the new half of a joint configuration first, the leader among the first."""
+    members, leader = shard.members, shard.leader
 
     def preference(node: NodeId) -> tuple[bool, bool, NodeId]:
         return node not in view.sight.alive, node != leader, node
 
     incoming = sorted(view.up & {NodeId(node) for node in members.voters}, key=preference)
     outgoing = sorted(view.up & voters_of(members) - set(incoming), key=preference)
-    if len(incoming) <= view.factor:
-        return (incoming + outgoing)[: view.factor]
+    if len(incoming) <= factor:
+        return (incoming + outgoing)[:factor]
     first = [node for node in incoming if node == leader]
-    return first + choose(view, first, incoming, view.factor - len(first), held, incoming)
+    return first + choose(view, first, incoming, factor - len(first), held, incoming)
 
 
 def _possible(view: View, move: Move, chosen: Collection[NodeId]) -> bool:

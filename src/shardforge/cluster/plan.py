@@ -177,7 +177,7 @@ def _goals(
     goals = {}
     for shard in shards:
         move = under_way.get(shard.id)
-        if move is None and view.settled(shard.members):
+        if move is None and view.settled(shard):
             continue
         goal = shard_goal(view, shard, held, move)
         if not goal.voters:

@@ -60,7 +60,7 @@ def spread_moves(view: View, shards: Iterable[ShardState], held: Mapping[NodeId,
         if len(moves) >= room:
             break
         voters = [NodeId(node) for node in shard.members.voters]
-        if view.crowding(voters) <= view.best:
+        if view.crowding(voters) <= view.best[view.voters_wanted(shard.id)]:
             continue
         move = _least_crowded(view, shard, voters, full)
         if move is not None:
@@ -240,5 +240,5 @@ def movable(view: View, shards: Iterable[ShardState], busy: Collection[ShardId])
     return [
         shard
         for shard in shards
-        if shard.id not in busy and view.settled(shard.members) and view.ready.issuperset(shard.members.voters)
+        if shard.id not in busy and view.settled(shard) and view.ready.issuperset(shard.members.voters)
     ]

@@ -10,13 +10,14 @@ import gc
 import logging
 import sys
 import zlib
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from random import Random
 
+from shardforge.cluster.placement import META_VOTERS
 from shardforge.errors import DatabaseError
-from shardforge.ids import ShardId
+from shardforge.ids import META_SHARD, ShardId
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.shard.replica import Replica
@@ -86,31 +87,39 @@ def simulate(
     `analyzing`: statistics are renewed in the background.
     `anywhere`: clients are connected to all nodes, where the workload lets them.
     """
-    loop = SimLoop()
     report = Report(seed, workload, nodes)
+
+    async def run() -> None:
+        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing, anywhere).run(minutes * 60)
+
+    report.violations += play(seed, run)
+    return report
+
+
+def play(seed: int, scene: Callable[[], Awaitable[None]]) -> list[str]:
+    """Run a scene in virtual time. Return the mistakes that its nodes have logged, or that ended tasks."""
+    loop = SimLoop()
+    violations: list[str] = []
     mistakes = _Mistakes()
     logging.getLogger("shardforge").addHandler(mistakes)
     running = gc.isenabled()
     gc.disable()  # a collection closes abandoned coroutines at a moment that no seed knows
     yielding.use(_scheduler(seed))
     try:
-        loop.run_until_complete(
-            _Simulation(report, faults, asynchronous, observers, streaming, analyzing, anywhere).run(minutes * 60)
-        )
+        loop.run_until_complete(scene())
     except DatabaseError as error:
-        report.violations.append(f"a node could not start: {error}")
+        violations.append(f"a node could not start: {error}")
     finally:
-        for context in loop.failures:
-            report.violations.append(f"{context.get('message')}: {context.get('exception')!r}")
+        violations += [f"{context.get('message')}: {context.get('exception')!r}" for context in loop.failures]
         _cancel_all(loop)
         loop.close()
         yielding.use(None)
         logging.getLogger("shardforge").removeHandler(mistakes)
-        report.violations += mistakes.found
+        violations += mistakes.found
         if running:
             gc.enable()
             gc.collect()
-    return report
+    return violations
 
 
 def _scheduler(seed: int) -> Scheduler:
@@ -277,8 +286,9 @@ class _Simulation:
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")
         able = len(self._nodes) - self._observers
-        wanted = min(FACTOR, able) + self._observers
         for shard, copies in sorted(replicas.items()):
+            factor = META_VOTERS if shard == META_SHARD and able >= META_VOTERS else FACTOR
+            wanted = min(factor, able) + self._observers
             applied = [replica.applied for replica in copies]
             voters = {replica.members.voters for replica in copies}
             if len(set(applied)) > 1:

@@ -132,6 +132,17 @@ def test_a_move_counts_only_while_nothing_is_missing() -> None:
     assert goal(view(down=(2,)), shard(1, 2, 3), move=move).voters == nodes(1, 3, 5)
 
 
+def test_the_meta_shard_has_five_voters_where_five_nodes_can_vote() -> None:
+    def wanted(seen: View) -> tuple[int, int]:
+        return seen.voters_wanted(ShardId(0)), seen.voters_wanted(ShardId(1))
+
+    assert wanted(view(1, 2, 3, 4)) == wanted(view(1, 2, 3, 4, 5, observers=(5,))) == (3, 3)
+    assert wanted(view(1, 2, 3, 4, 5)) == wanted(view(1, 2, 3, 4, 5, down=(4,))) == (5, 3)
+    assert wanted(view(1, 2, 3, 4, 5, 6, localities=ZONES)) == (5, 3)
+    assert wanted(view(1, 2, 3, 4, 5, factor=1)) == (1, 1)
+    assert wanted(view(1, 2, 3, 4, 5, localities=ZONES | {5: "zone=a"})) == (3, 3), "zone a would have the majority"
+
+
 def test_a_small_zone_is_due_more_on_each_node() -> None:
     even = due_shares(view())
     assert all(abs(share - 1 / 6) < 1e-6 for share in even.values())

@@ -44,7 +44,7 @@ class Four(Three):
 
 def _at_rest(controller: ClusterController) -> bool:
     sights = controller.shards()
-    return len(sights) == 4 and all(controller.view().settled(one.members) for one in sights)
+    return len(sights) == 4 and all(controller.view().settled(one.state) for one in sights)
 
 
 class Two(Four):
