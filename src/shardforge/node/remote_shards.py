@@ -9,12 +9,9 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.ports import Clock, Network
 from shardforge.shard.host import Host
-from shardforge.shard.remote import calls
-from shardforge.shard.remote.calls import Answer, Call
+from shardforge.shard.remote.asker import Asker
 from shardforge.shard.remote.replica import Neighbours
 from shardforge.shard.remote.service import ShardService
-
-ANSWER_SECONDS = 5.0
 
 
 def neighbours(
@@ -26,12 +23,6 @@ def neighbours(
     controller: Callable[[], ClusterController | None],
 ) -> Callable[[int], Neighbours]:
     """The neighbours of a leader term, by its number."""
-
-    async def ask(node: NodeId, call: Call) -> Answer:
-        if node == host.node:
-            return await service.answer(call)
-        answer = await network.call(node, calls.METHOD, calls.encode(call), ANSWER_SECONDS)
-        return calls.decode_answer(answer)
 
     def holders(shard: ShardId) -> Sequence[NodeId]:
         here = host.find(shard)
@@ -48,4 +39,5 @@ def neighbours(
         found.update((node, None) for node, _ in peering.book.nodes)
         return list(found)
 
-    return lambda serving_term: Neighbours(serving_term, ask, holders, clock, host.hear_serving_term)
+    asker = Asker(host.node, service, network, holders)
+    return lambda serving_term: Neighbours(serving_term, asker.ask, holders, clock, host.hear_serving_term)

@@ -9,6 +9,7 @@ a log that takes each command once.
                  again until it knows
     replica.py   asks for what it reads,         ->    service.py   answers from its replica, if that has applied
                  naming the entry it knows                          the entry
+    asker.py     carries both, and ends calls to a leader that was replaced
 
 *A leader term* begins in a shard with an entry (`Begin`): what older leader terms still send comes after it and is
 refused, what they were told was done is before it. *A command* has a number: the shard's state keeps how far it has
