@@ -50,7 +50,7 @@ from shardforge.shard.host import FilesOf, Host
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry import Telemetry
 from shardforge.txn.closed import ClosedTimestamps
-from shardforge.txn.store import open_host
+from shardforge.txn.hosts import open_host
 
 DRAIN_SECONDS = 8.0
 """How long running statements may go on when a node stops. One that others take over from ends them sooner."""

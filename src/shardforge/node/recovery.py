@@ -33,8 +33,8 @@ from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory
+from shardforge.txn.hosts import files_on_disk
 from shardforge.txn.shards.shardmap import ShardRow, existing, load_rows
-from shardforge.txn.store import files_on_disk
 from shardforge.txn.timestamps import WINDOW_US
 
 HINT: Final = "Restore a backup, or name more data directories with --from."

@@ -38,7 +38,7 @@ from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
 from shardforge.telemetry import Telemetry
 from shardforge.txn.closed import ClosedTimestamps
-from shardforge.txn.store import replica_options
+from shardforge.txn.hosts import replica_options
 
 T = TypeVar("T")
 

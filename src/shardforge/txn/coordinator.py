@@ -27,7 +27,7 @@ from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.locks import LockStrength
 from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.reads import read_settled, wait_for
+from shardforge.txn.reads import begun, read_settled, wait_for
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 from shardforge.txn.shards.fences import Fences
@@ -103,6 +103,11 @@ class Garbage(Protocol):
     """A listener for the versions that a commit made garbage; see `txn.garbage`."""
 
     @property
+    def began(self) -> Timestamp:
+        """Below it, `kept_from` holds only once the leader term has begun in every shard."""
+        ...
+
+    @property
     def kept_from(self) -> Timestamp:
         """No version that a reader from this timestamp on needs has been collected."""
         ...
@@ -175,16 +180,20 @@ class Coordinator:
         transaction.as_of = timestamp
         return transaction
 
-    def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:
+    async def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:
         """`timestamp`, if reading there is possible; `now` is a timestamp that was just given."""
         if timestamp > now:
             raise QueryError("cannot read as of a time in the future", "22023")
+        while self._garbage.kept_from <= timestamp < self._garbage.began and (
+            unknown := [one for one in self.router.shards if not one.term]
+        ):
+            await begun(unknown[0])
         if timestamp < self._garbage.kept_from:
             raise QueryError(
                 "snapshot too old",
                 "72000",
                 detail="Row versions of that time may have been removed.",
-                hint="They are kept for storage.gc_retention_sec, and not beyond a restart.",
+                hint="They are kept for storage.gc_retention_sec.",
             )
         return timestamp
 

@@ -104,8 +104,14 @@ class GarbageCollector:
         self.spared: set[ShardId] = set()
         """Shards of which nothing is collected now: they are about to be a part of others."""
         self.collected = 0
-        self.kept_from = newest_timestamp()
-        """Everything that a reader from here on needs is there; unknown before what was given last at the start."""
+        self.began = newest_timestamp()
+        """Earlier leader terms have removed nothing that a reader from here on needs."""
+        self.kept_from = Timestamp(max(0, self.began - retention_us))
+        """Everything that a reader from here on needs is there, in the shards that `learn` was told of."""
+
+    def learn(self, kept_from: Timestamp) -> None:
+        """The leader term begins in a shard that has stored from when on it has all versions."""
+        self.kept_from = max(self.kept_from, min(kept_from, self.began))
 
     def divided(self, parent: ShardId, child: ShardDescriptor) -> None:
         """A shard was split: what is known of keys that are the child's goes with them."""

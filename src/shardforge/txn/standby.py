@@ -54,6 +54,7 @@ class NoLease:
 class NoGarbage:
     """The garbage listener of a store in which no version is superseded."""
 
+    began = INFINITY
     kept_from = INFINITY
     """No versions need to be kept: only one timestamp is read at."""
 

@@ -11,37 +11,31 @@ import logging
 import random
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.ports import Blocking, Clock, Network
-from shardforge.shard.bootstrap import Lost, joined_shards, open_shards
-from shardforge.shard.consensus import Timing
-from shardforge.shard.descriptor import ShardDescriptor, initial_shards, tiles
-from shardforge.shard.files import DiskFiles, MemoryFiles, Shelf
+from shardforge.ports import Blocking, Clock
+from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.machine import nothing_lost
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.remote.replica import Neighbours, RemoteReplica
 from shardforge.shard.replica import Replica
 from shardforge.shard.router import Router
-from shardforge.shard.surroundings import ReplicaOptions
-from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.background import endless
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.garbage import GarbageCollector
 from shardforge.txn.history import History
 from shardforge.txn.holds import Holds
+from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.lease import Lease
 from shardforge.txn.locks import LockTable
-from shardforge.txn.lost_metadata import make_metadata_anew
 from shardforge.txn.oracle import OracleService
 from shardforge.txn.participant import Participant
 from shardforge.txn.reads import begun
@@ -73,11 +67,6 @@ NeighboursOf = Callable[[int], Neighbours]
 logger = logging.getLogger("shardforge.store")
 
 T = TypeVar("T")
-
-
-def newest_cache_bytes(config: Config) -> int:
-    """Memory of the newest-version caches of all shards together: half of storage.block_cache_size."""
-    return config.storage.block_cache_size // 2
 
 
 class Store:
@@ -118,6 +107,8 @@ class Store:
         self.garbage = GarbageCollector(
             self.router, self.snapshots, newest, clock, retention_us, self.holds, host.lacks_space
         )
+        for replica in host.replicas:
+            self.garbage.learn(replica.kept_from)
         self.coordinator = Coordinator(
             host.node,
             self.router,
@@ -211,6 +202,7 @@ class Store:
             replica.recover = nothing_lost
             raise ConsensusError(f"shard {replica.id} is led by another node again")
         self._begun.add(replica.id)
+        self.garbage.learn(replica.kept_from)
         assert before.remote is not None, "it was led by another node"
         before.remote.descriptor = replica.descriptor
         self._learn(replica.descriptor)
@@ -248,6 +240,7 @@ class Store:
         await self._know_fate(remote.id)
         await remote.attach()
         if not remote.closed:
+            self.garbage.learn(remote.kept_from)
             self._learn(remote.descriptor)
         while not remote.closed:
             try:
@@ -446,70 +439,6 @@ class Store:
         }
 
 
-def replica_options(config: Config) -> ReplicaOptions:
-    """The settings of each of a node's replicas, from the configuration."""
-    raft = config.raft
-    return ReplicaOptions(
-        raft.snapshot_interval_entries,
-        raft.max_log_entries,
-        newest_cache_bytes(config),
-        Timing.of(raft.election_timeout_ms, raft.heartbeat_interval_ms),
-        snapshot_rate=raft.max_snapshot_rate,
-        scrub_rate=config.storage.scrub_rate,
-    )
-
-
-def files_on_disk(directory: DataDirectory, config: Config) -> FilesOf:
-    """Opens shards in their folders, sharing cache and memtable memory."""
-    storage = config.storage
-    memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size)
-    compression = cast("Compression", storage.compression)  # the configuration checks the choice
-    return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)
-
-
-def _report_failure(replica: Replica, error: Exception) -> None:
-    logger.critical("shard %d stopped and refuses all requests: %s", replica.id, error)
-
-
-def open_host(
-    directory: DataDirectory | None,
-    config: Config,
-    clock: Clock,
-    blocking: Blocking,
-    network: Network,
-    randomness: random.Random,
-    node: NodeId,
-    voters: Sequence[NodeId],
-    in_memory: FilesOf | None = None,
-    forked: Shelf | None = None,
-    on_failure: Callable[[Replica, Exception], None] = _report_failure,
-) -> Host:
-    """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
-
-    Those of a new cluster are made now, with these first voters; a node that joins one (no `voters`) is given its own.
-
-    `on_failure` is called when a replica had to stop: its shard is not served here until a restart.
-    """
-    count = config.sharding.initial_shard_count
-    lost: Lost = {}
-    if directory is None:
-        shards = initial_shards(count, voters) if voters else []
-        shelf: Shelf = {} if forked is None else forked
-        files_of: FilesOf = in_memory or (lambda _: MemoryFiles(shelf=shelf))
-        shards += [made for made, _ in shelf.values()]
-    else:
-        make_metadata_anew(directory, node)
-        shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
-        files_of = files_on_disk(directory, config)
-    options = replica_options(config)
-    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure)
-    host.lost.update(lost)
-    if directory is not None:
-        host.repaired = directory.repaired
-    host.open(shards)
-    return host
-
-
 async def store_of(
     host: Host,
     config: Config,
@@ -587,7 +516,7 @@ async def open_store(
     config: Config,
     clock: Clock,
     blocking: Blocking,
-    on_failure: Callable[[Replica, Exception], None] = _report_failure,
+    on_failure: Callable[[Replica, Exception], None] = report_failure,
 ) -> Store:
     """Open, or make, the store of a node that is alone; `directory` None: in memory."""
     node = NodeId(config.cluster.node_id or 1)

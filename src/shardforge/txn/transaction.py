@@ -199,7 +199,7 @@ class Transaction:
             if drawn is None:
                 drawn = await coordinator.oracle.next()
             if self.as_of:
-                drawn = coordinator.past(self.as_of, drawn)
+                drawn = await coordinator.past(self.as_of, drawn)
             coordinator.snapshots.pin(drawn)
             self.snapshot = self.floor = drawn
         return self.snapshot

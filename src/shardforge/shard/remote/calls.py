@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from shardforge.errors import NetworkError
-from shardforge.ids import NodeId, ShardId, Timestamp
+from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp
 from shardforge.shard.command import Numbered
 from shardforge.shard.descriptor import ShardDescriptor
 
@@ -135,6 +135,8 @@ class Reached(msgspec.Struct, frozen=True, array_like=True, tag=103):
     refused: Sequence[int]
     descriptor: ShardDescriptor
     sealed: bool = False
+    kept_from: Timestamp = INFINITY
+    """Readers below it may miss what was removed. A node of an older version does not say."""
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=104):

@@ -127,6 +127,8 @@ class RemoteReplica:
         """Whether it was closed because it is a part of another shard by now."""
         self.sealed = False
         """Whether it was sealed when the leader term began in it."""
+        self.kept_from = INFINITY
+        """From when on it had all versions at that moment."""
         self._waiters: list[asyncio.Future[None]] = []
         self._stream = Stream(self._submit, self._where, self._reach, self._learn)
 
@@ -166,7 +168,7 @@ class RemoteReplica:
             answer = await self._reached_by(lambda head: BeginServingTerm(head))
         self._reach(answer.index)
         self.descriptor = answer.descriptor
-        self.sealed = answer.sealed
+        self.sealed, self.kept_from = answer.sealed, answer.kept_from
         self._stream.begin(answer.number)
 
     def open(self) -> None:

@@ -243,7 +243,7 @@ def _reached(replica: Replica, serving_term: int) -> Answer:
     if state.serving_term > serving_term:
         return Deposed(state.serving_term)
     assert state.serving_term == serving_term, "it began here before anything else was asked"
-    return Reached(state.index, state.number, state.refused, replica.descriptor, replica.sealed)
+    return Reached(state.index, state.number, state.refused, replica.descriptor, replica.sealed, replica.kept_from)
 
 
 def _not_leader(replica: Replica) -> Answer:

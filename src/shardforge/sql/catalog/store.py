@@ -27,6 +27,7 @@ from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.ports import Clock
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     DEFAULT_CTYPE,
@@ -71,6 +72,7 @@ from shardforge.sql.catalog.statistics import (
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
+from shardforge.txn.reads import newest_settled
 
 if TYPE_CHECKING:
     from shardforge.txn.standby import StandbyStore
@@ -79,6 +81,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("shardforge.catalog")
 
 _OID_BATCH: Final = 64
+_TIMES_A_TURN: Final = 200
 PURGE_PAUSE_SECONDS: Final = 1.0
 """The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
 
@@ -135,7 +138,7 @@ class CatalogStore:
         self.purge_wanted = asyncio.Event()
         """Set when a committed DDL left something for `purge_dropped`, or one under way may leave it."""
         self.redefined: dict[int, int] = {}
-        """Tables whose definition changed since the start, and a timestamp from which they are as they are now."""
+        """A timestamp for each table from which it is as it is now."""
         self.changed = Timestamp(0)
         """A timestamp from which on the catalog is as it is now."""
         self.readable_from: dict[int, Timestamp] = {}
@@ -195,7 +198,17 @@ class CatalogStore:
             await self._bootstrap()
             descriptors = await self.read_all()
         await self._read_statistics()
+        await self._read_definition_times(descriptors)
         self.adopt(await self._check_roles(await self._add_templates(descriptors)))
+
+    async def _read_definition_times(self, descriptors: list[tuple[str, int, Descriptor]]) -> None:
+        """Readers of the past may begin before this leader term: any change of a descriptor then counts."""
+        for number, (kind, database_id, descriptor) in enumerate(descriptors, start=1):
+            if isinstance(descriptor, Table):
+                key = codec.descriptor_key(kind, database_id, descriptor.id)
+                self.redefined[descriptor.id], _ = await newest_settled(self.coordinator.router, key)
+            if not number % _TIMES_A_TURN:
+                await yield_now()
 
     async def _read_statistics(self) -> None:
         self.statistics = decode_statistics(row for _, row in await self._rows(STATISTICS_PREFIX))

@@ -146,7 +146,7 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
     now = await coordinator.oracle.next()
     since = now
     if options.cursor is not None:
-        since = coordinator.past(options.cursor, now)
+        since = await coordinator.past(options.cursor, now)
         if catalog.redefined.get(table.id, 0) > since:
             raise unsupported(f'changes of table "{name}" from before its definition changed')
     return Outcome("SELECT", COLUMNS, batches=_rows(session.instance, session.settings, table, since, options))
@@ -158,7 +158,7 @@ async def _rows(
     write, clock = _Writer(settings, table), instance.clock
     space = IndexSpace(table, table.indexes[0])
     coordinator = instance.store.coordinator
-    coordinator.past(since, coordinator.oracle.last)
+    await coordinator.past(since, coordinator.oracle.last)
     feed = Feed(coordinator, space.whole(), space.owner(), since)
     try:
         if options.initial_scan:

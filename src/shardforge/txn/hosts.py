@@ -1,0 +1,95 @@
+"""Opens the replicas of a node as its configuration says: in its data directory, or in memory."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Sequence
+from typing import cast
+
+from shardforge.config import Config
+from shardforge.ids import NodeId
+from shardforge.ports import Blocking, Clock, Network
+from shardforge.shard.bootstrap import Lost, joined_shards, open_shards
+from shardforge.shard.consensus import Timing
+from shardforge.shard.descriptor import initial_shards
+from shardforge.shard.files import DiskFiles, MemoryFiles, Shelf
+from shardforge.shard.host import FilesOf, Host
+from shardforge.shard.replica import Replica
+from shardforge.shard.surroundings import ReplicaOptions
+from shardforge.storage.engine import Compression
+from shardforge.storage.layout import DataDirectory
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.txn.lost_metadata import make_metadata_anew
+
+logger = logging.getLogger("shardforge.store")
+
+
+def newest_cache_bytes(config: Config) -> int:
+    """Memory of the newest-version caches of all shards together: half of storage.block_cache_size."""
+    return config.storage.block_cache_size // 2
+
+
+def replica_options(config: Config) -> ReplicaOptions:
+    """The settings of each of a node's replicas, from the configuration."""
+    raft = config.raft
+    return ReplicaOptions(
+        raft.snapshot_interval_entries,
+        raft.max_log_entries,
+        newest_cache_bytes(config),
+        Timing.of(raft.election_timeout_ms, raft.heartbeat_interval_ms),
+        snapshot_rate=raft.max_snapshot_rate,
+        scrub_rate=config.storage.scrub_rate,
+    )
+
+
+def files_on_disk(directory: DataDirectory, config: Config) -> FilesOf:
+    """Opens shards in their folders, sharing cache and memtable memory."""
+    storage = config.storage
+    memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size)
+    compression = cast("Compression", storage.compression)  # the configuration checks the choice
+    return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)
+
+
+def report_failure(replica: Replica, error: Exception) -> None:
+    """Log that a replica had to stop."""
+    logger.critical("shard %d stopped and refuses all requests: %s", replica.id, error)
+
+
+def open_host(
+    directory: DataDirectory | None,
+    config: Config,
+    clock: Clock,
+    blocking: Blocking,
+    network: Network,
+    randomness: random.Random,
+    node: NodeId,
+    voters: Sequence[NodeId],
+    in_memory: FilesOf | None = None,
+    forked: Shelf | None = None,
+    on_failure: Callable[[Replica, Exception], None] = report_failure,
+) -> Host:
+    """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
+
+    Those of a new cluster are made now, with these first voters; a node that joins one (no `voters`) is given its own.
+
+    `on_failure` is called when a replica had to stop: its shard is not served here until a restart.
+    """
+    count = config.sharding.initial_shard_count
+    lost: Lost = {}
+    if directory is None:
+        shards = initial_shards(count, voters) if voters else []
+        shelf: Shelf = {} if forked is None else forked
+        files_of: FilesOf = in_memory or (lambda _: MemoryFiles(shelf=shelf))
+        shards += [made for made, _ in shelf.values()]
+    else:
+        make_metadata_anew(directory, node)
+        shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
+        files_of = files_on_disk(directory, config)
+    options = replica_options(config)
+    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure)
+    host.lost.update(lost)
+    if directory is not None:
+        host.repaired = directory.repaired
+    host.open(shards)
+    return host
