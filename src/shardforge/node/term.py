@@ -10,6 +10,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from shardforge.adapters import logs
@@ -38,7 +39,8 @@ from shardforge.shard.host import Host
 from shardforge.shard.remote.service import ShardService
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.remote.catalog import RemoteCatalog
-from shardforge.sql.remote.session import give_back
+from shardforge.sql.remote.session import give_back, work_of
+from shardforge.sql.session.gateway_work import GatewayWork
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry import Telemetry
 from shardforge.txn.standby import StandbyStore
@@ -55,6 +57,8 @@ DEFINED: Final = Method("catalog.defined", tuple[int, int], NOTHING, seconds=1.0
 """Tells a node that has a copy of the catalog which leadership's has reached which position."""
 RECALL: Final = Method("table.recall", int, NOTHING, seconds=2.0)
 """Ends the loans of a table to a node's sessions (`sql.catalog.loans`)."""
+WORK: Final = Method("session.work", int, GatewayWork, seconds=0.5)
+"""Asks a node what its sessions of a leader term have run there."""
 ROLL_CALL: Final = Method("session.roll_call", int, NOTHING, seconds=SERVING_SECONDS)
 """Answered when a node's sessions have made their claims in a leader term (`sql.session.claims`)."""
 
@@ -122,6 +126,7 @@ class TermRunner:
         self._has_served = False
         peering.calls.answer(DEFINED, self._on_defined)
         peering.calls.answer(RECALL, self._on_recall)
+        peering.calls.answer(WORK, self._on_work)
         peering.calls.answer(ROLL_CALL, sessions.claims_made)
         self.following = FollowerReads(
             config,
@@ -222,6 +227,15 @@ class TermRunner:
         if self._sessions.remote is not None:
             await give_back(self._sessions.remote, table)
 
+    async def _on_work(self, term: int) -> GatewayWork:
+        return GatewayWork() if self._sessions.remote is None else work_of(self._sessions.remote, term)
+
+    async def _ask_gateways(self, term: int) -> list[GatewayWork]:
+        others = [node for node in self._nodes() if node != self._host.node]
+        asked = [self._peering.calls.to(node, WORK, term) for node in others]
+        answers = await asyncio.gather(*asked, return_exceptions=True) if asked else []
+        return [await self._on_work(term), *(answer for answer in answers if isinstance(answer, GatewayWork))]
+
     def _began(self, serving_term: ServingTerm) -> None:
         copies, calls = serving_term.instance.copies, self._peering.calls
         copies.tell = self._tell_defined
@@ -243,6 +257,7 @@ class TermRunner:
                 self._yield_to,
             )
             supervisor.start()
+            serving_term.instance.ask_gateways = partial(self._ask_gateways, serving_term.instance.catalog.term)
             self._has_served = True
             distribution = self._keyring.distribute(store.coordinator, self._members, self._clock)
             self._beside = [

@@ -43,6 +43,8 @@ class Activity(NamedTuple):
     ssl: bool = False
     ssl_version: str | None = None
     ssl_cipher: str | None = None
+    awaited_lock: str | None = None
+    """The kind of lock that it waits for, by PostgreSQL's name of the wait event."""
 
 
 class Setting(NamedTuple):

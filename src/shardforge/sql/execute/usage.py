@@ -20,6 +20,10 @@ class Counts:
         self.updated = 0
         self.deleted = 0
 
+    def values(self) -> tuple[int, int, int, int, int]:
+        """Scans, and rows read, inserted, updated and deleted."""
+        return self.scans, self.rows_read, self.inserted, self.updated, self.deleted
+
 
 class Usage:
     """Counts by oid."""

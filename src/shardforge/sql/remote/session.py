@@ -30,6 +30,7 @@ from shardforge.sql.remote.transaction import (
     RemoteCoordinator,
     RemoteTransaction,
 )
+from shardforge.sql.session.gateway_work import GatewayWork, doing_of
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome, selected
@@ -109,6 +110,8 @@ class RemoteSession(Session):
         self._lent: set[int] = set()
         """Tables that it may use without asking (`loans`)."""
         self._recalls = 0
+        self.passed_us = self.statement_us
+        """When the last statement began that was passed on to the leader."""
         self.next_runs: Callable[[Prepared], Iterator[Sequence[Any]]] | None = None
         """The parameters of the runs of the same statement that the client has asked for already, if any."""
 
@@ -142,7 +145,7 @@ class RemoteSession(Session):
     def returned(self, status: str) -> None:
         """The leader has run statements, and is ready for the next: its transaction status."""
         transaction = self._transaction
-        self.status = status
+        self.status, self.passed_us = status, self.statement_us
         if isinstance(transaction, RemoteTransaction):
             if status == "T" and not self._wrote and self._is_under_way(transaction):
                 transaction.resume(wrote=False)
@@ -182,6 +185,7 @@ class RemoteSession(Session):
 
     async def hand_over(self) -> None:
         """Let the leader know what it has to know before it runs a statement itself."""
+        self.passed_us = self.statement_us
         if self.status == "E" or (self._transaction is None and not self.in_block):
             return  # of a failed block it knows all: a new transaction here would pass for one with all its writes
         transaction = self._remote_transaction()
@@ -479,6 +483,16 @@ class RemoteSession(Session):
         if isinstance(transaction, RemoteTransaction):
             transaction.abandon()
         self.instance.remove(self)
+
+
+def work_of(instance: Instance, term: int) -> GatewayWork:
+    """What a node's sessions have run there; of the sessions only those that a leader term knows."""
+    sessions = {
+        pid: doing_of(session)
+        for pid, session in instance.sessions.items()
+        if isinstance(session, RemoteSession) and session.term == term and session.statement_us != session.passed_us
+    }
+    return GatewayWork(sessions, {oid: counts.values() for oid, counts in instance.usage.counts.items()})
 
 
 async def give_back(instance: Instance, table: int) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +21,7 @@ from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.catalog_copies import Copies
 from shardforge.sql.session.channels import Channels
 from shardforge.sql.session.claims import Claims
+from shardforge.sql.session.gateway_work import GatewayWork
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.process import Process
 from shardforge.sql.vectors.indexes import VectorIndexes
@@ -142,6 +143,8 @@ class Instance:
     """The background work on statistics."""
     copies: Copies = field(default_factory=Copies)
     """The copies of the catalog on other nodes."""
+    ask_gateways: Callable[[], Awaitable[list[GatewayWork]]] | None = None
+    """Asks all nodes what they have run themselves. A node that does not answer is left out."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
     """The futures of those who wait for a session to end."""
     announcements: set[asyncio.Task[None]] = field(default_factory=set)

@@ -31,6 +31,7 @@ def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
     databases = {d.name: d.id for d in ctx.snapshot.databases()}
     for a in ctx.activity():
         role = ctx.snapshot.role_named(a.user)
+        idle = a.state not in (None, "active") and not a.awaited_lock
         yield {
             "datid": databases.get(a.database),
             "datname": a.database,
@@ -44,6 +45,8 @@ def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
             "xact_start": a.xact_start,
             "query_start": a.query_start,
             "state_change": a.state_change,
+            "wait_event_type": "Lock" if a.awaited_lock else "Client" if idle else None,
+            "wait_event": "ClientRead" if idle else a.awaited_lock,
             "state": a.state,
             "query": a.query,
             "backend_xid": None if a.number is None else xid_of(a.number),

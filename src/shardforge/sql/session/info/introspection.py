@@ -24,8 +24,10 @@ from shardforge.sql.catalog.relations import (
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.execute.usage import Counts
 from shardforge.sql.functions.system.system_columns import transaction_number
-from shardforge.sql.session.info.lock_view import advisory_locks, row_locks
+from shardforge.sql.session.gateway_work import GatewayWork, doing_of
+from shardforge.sql.session.info.lock_view import advisory_locks, awaited_lock, row_locks
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.sql.session.settings.values import Settings
@@ -49,6 +51,7 @@ class Introspection:
         self._objects = large_objects
         self._positions: dict[int, Position] = {}
         self._large_objects: list[LargeObject] | None = None
+        self._gateway_work: list[GatewayWork] = []
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
 
@@ -85,14 +88,23 @@ class Introspection:
         """The statement's time, in microseconds since 2000."""
         return self.session.statement_us - UNIX_EPOCH_TO_2000_US
 
+    def _gateways(self) -> list[GatewayWork]:
+        """The answers of all nodes, which are asked once for a statement."""
+        ask, answers = self.session.instance.ask_gateways, self._gateway_work
+        if ask is not None and not answers:
+            answers += wait_here(ask())
+        return answers
+
     def activity(self) -> Iterator[Activity]:
-        """Every session of the node."""
-        for other in list(self.session.instance.sessions.values()):
+        """Every session of the cluster."""
+        instance = self.session.instance
+        elsewhere = {pid: doing for work in self._gateways() for pid, doing in work.sessions.items()}
+        for other in list(instance.sessions.values()):
             if not self._may_watch(other.user):
                 yield _hidden(other)
                 continue
-            in_transaction = other.in_block or other.open_transaction is not None
-            began = other.transaction_us - UNIX_EPOCH_TO_2000_US
+            doing = elsewhere.get(other.process_id) or doing_of(other)
+            began = None if doing.transaction_us is None else doing.transaction_us - UNIX_EPOCH_TO_2000_US
             yield Activity(
                 pid=other.process_id,
                 database=other.database,
@@ -100,14 +112,15 @@ class Introspection:
                 application_name=other.settings.show("application_name"),
                 client_addr=other.client or None,
                 client_port=None,
-                state=other.state,
-                query=other.query,
+                state=doing.state,
+                query=doing.query,
                 backend_start=other.started_us - UNIX_EPOCH_TO_2000_US,
-                xact_start=began if in_transaction else None,
-                query_start=other.statement_us - UNIX_EPOCH_TO_2000_US,
-                state_change=other.state_us - UNIX_EPOCH_TO_2000_US,
-                number=transaction_number(began, other.process_id) if in_transaction else None,
+                xact_start=began,
+                query_start=doing.statement_us - UNIX_EPOCH_TO_2000_US,
+                state_change=doing.state_us - UNIX_EPOCH_TO_2000_US,
+                number=None if began is None else transaction_number(began, other.process_id),
                 ssl=other.settings.show("ssl") == "on",
+                awaited_lock=awaited_lock(instance, other),
             )
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
@@ -147,34 +160,34 @@ class Introspection:
         """When the node started, in microseconds since 2000."""
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
+    def _counts(self, *oids: int) -> list[int]:
+        """The counters of tables or indexes, added up over them and over all nodes; see `Counts.values`."""
+        usage, gateways = self.session.instance.usage, self._gateways()
+        found = [usage.of(oid).values() for oid in oids]
+        found += [work.counts[oid] for work in gateways for oid in oids if oid in work.counts]
+        return [sum(column) for column in zip(Counts().values(), *found, strict=True)]
+
     def database_metrics(self, name: str) -> DatabaseMetrics:
         """The usage counters of a database."""
         instance = self.session.instance
-        usage, telemetry = instance.usage, instance.telemetry
+        telemetry = instance.telemetry
         tables = [table.id for table in instance.catalog.current(name).tables()]
         used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
+        _, _, inserted, updated, deleted = self._counts(*tables)
         return DatabaseMetrics(
             telemetry.committed_in.get(name, 0),
             telemetry.rolled_back_in.get(name, 0),
-            sum(usage.of(oid).rows_read for oid in tables + used),
-            sum(usage.of(oid).inserted for oid in tables),
-            sum(usage.of(oid).updated for oid in tables),
-            sum(usage.of(oid).deleted for oid in tables),
+            self._counts(*tables, *used)[1],
+            inserted,
+            updated,
+            deleted,
         )
 
     def table_metrics(self, table: Table) -> TableMetrics:
         """The usage counters of a table, and how many rows it has."""
-        counts = self.session.instance.usage.of(table.id)
+        scans, rows_read, inserted, updated, deleted = self._counts(table.id)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
-        return TableMetrics(
-            counts.scans,
-            counts.rows_read,
-            counts.inserted,
-            counts.updated,
-            counts.deleted,
-            live,
-            dead,
-        )
+        return TableMetrics(scans, rows_read, inserted, updated, deleted, live, dead)
 
     def analysis_metrics(self, table: Table) -> AnalysisMetrics:
         """When a table was sampled, and how much it has changed since."""
@@ -189,8 +202,8 @@ class Introspection:
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """How often an index was used, and how many rows it found."""
-        counts = self.session.instance.usage.of(index.id)
-        return counts.scans, counts.rows_read
+        scans, rows_read, *_ = self._counts(index.id)
+        return scans, rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
         """Where these sequences are."""

@@ -14,6 +14,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.advisory import Tag
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Process
 from shardforge.txn.locks import LockStrength
 
 LISTED_MAX = 1000
@@ -80,6 +81,15 @@ def _row(lock: RowLock, names: dict[int, str]) -> dict[str, Any]:
         "mode": LockStrength(lock.strength).name.lower().removeprefix("for_").replace("_", " "),
         "granted": lock.granted,
     }
+
+
+def awaited_lock(instance: Instance, session: Process) -> str | None:
+    """The kind of lock that a session waits for, by PostgreSQL's name of the wait event."""
+    if session.lock_owner.waiting_for is not None:
+        return "relation"
+    transaction = session.open_transaction
+    blocker = None if transaction is None else next(instance.store.coordinator.waits.blockers(transaction.id), None)
+    return None if blocker is None else "advisory" if blocker < 0 else "transactionid"
 
 
 def _granted(lock: dict[str, Any]) -> bool:
