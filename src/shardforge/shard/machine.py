@@ -184,8 +184,8 @@ class StateMachine:
         self._written(application, index)
         return outcomes
 
-    def _carry_out_run(self, entries: Sequence[Entry], run: Sequence[Sequence[Command]]) -> None:
-        """Apply entries whose commands do not depend on each other's effects, in one batch."""
+    def _carry_out_run(self, entries: Sequence[Entry], run: Sequence[Sequence[Command]]) -> Application:
+        """Apply entries of ordinary commands in one batch."""
         application = self._application(entries[0].term)
         for entry, commands in zip(entries, run, strict=True):
             application.begin_entry(entry.term)
@@ -194,6 +194,7 @@ class StateMachine:
         last = entries[-1].index
         self.engine.write(application.finish(last))
         self._written(application, last)
+        return application
 
     def _compute(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         assert index == self.applied + 1, "entries are applied in order, each once"

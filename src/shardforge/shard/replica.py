@@ -32,7 +32,6 @@ from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Collect,
     Command,
-    Commit,
     Outcome,
     applied_of,
     decode,
@@ -52,7 +51,7 @@ from shardforge.shard.proposals import Done, Proposal, Proposals, Proposed
 from shardforge.shard.repair.online import Repair
 from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
-from shardforge.shard.weights import piece_bytes
+from shardforge.shard.weights import are_ordinary, piece_bytes
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
@@ -63,7 +62,7 @@ _log = logging.getLogger("shardforge.shard")
 DEFER_SECONDS = 0.05
 """How long background commands wait for company."""
 RUN_BYTES = 32 * 1024
-"""Small commits of so many bytes in all are applied at once."""
+"""A follower applies small entries of so many bytes in all at once."""
 TURN_BYTES = 4 * 1024
 """The pump yields after entries of this many bytes. They may name 250 intents, each of which is read and written."""
 FOREVER_US = 1 << 62
@@ -244,7 +243,7 @@ class Replica(GroupMember):
             if apply is not None:
                 entries, start, unbroken = apply.entries, 0, 0
                 while start < len(entries):
-                    run = self._run_of_commits(entries, start) if start + 1 < len(entries) else ()
+                    run = self._ordinary_entries(entries, start) if start + 1 < len(entries) else ()
                     count = len(run) or 1
                     last = entries[start + count - 1]
                     if count > 1:
@@ -358,12 +357,11 @@ class Replica(GroupMember):
         else:
             await self._apply_in_steps(entry)
 
-    def _run_of_commits(self, entries: Sequence[Entry], start: int) -> list[Sequence[Command]]:
-        """The commands of the entries from `start` on, as far as these are small commits of others.
-
-        Such entries may be written to the engine at once: none depends on what another one changes.
-        """
+    def _ordinary_entries(self, entries: Sequence[Entry], start: int) -> list[Sequence[Command]]:
+        """The commands of the entries from `start` on, as far as these are small, ordinary, and another node's."""
         run: list[Sequence[Command]] = []
+        if self.engine.has_large_values:  # a Resolve may take long to read its intent
+            return run
         size = 0
         for place in range(start, len(entries)):
             entry = entries[place]
@@ -373,7 +371,7 @@ class Replica(GroupMember):
             if self._proposals.at(entry.index) is not None:
                 break
             commands = decode(entry.data)
-            if not all(isinstance(command, Commit) for command in commands):
+            if not are_ordinary(commands):
                 break
             run.append(commands)
             if self.is_awaited(entry.index, entry.index):
@@ -390,8 +388,7 @@ class Replica(GroupMember):
             for entry in entries:
                 await self._take(entry)
             return
-        self._carry_out_run(entries, run)
-        self._reader.applied(self.state, first)
+        self._applied(self._carry_out_run(entries, run), (), None, first=first)
 
     async def _divide(self, entry: Entry) -> None:
         """Apply a Split: the child's files are whole before the parent lets go of anything."""
@@ -444,8 +441,10 @@ class Replica(GroupMember):
         proposed: Proposed | None,
         *,
         divided: bool = False,
+        first: int = 0,
     ) -> None:
-        self._reader.applied(self.state)
+        """`first`: the index of the first entry, where several were applied together."""
+        self._reader.applied(self.state, first)
         if application.cleared and not divided:
             self.compactions.want(application.cleared)  # a shard that is small by now is to be known as small
         if application.promised < 0:  # resolved intents fill the memtable as logged values do

@@ -9,9 +9,11 @@ from collections.abc import Sequence
 from shardforge.shard.command import (
     Absorb,
     Assemble,
+    Collect,
     Command,
     Commit,
     CommitRecord,
+    Forget,
     Fragment,
     KeyValue,
     Link,
@@ -98,6 +100,17 @@ def piece_bytes(commands: Sequence[Command]) -> int:
 def assembles(commands: Sequence[Command]) -> bool:
     """Whether applying the commands puts a large value together."""
     return any(isinstance(one, Assemble) or (isinstance(one, Run) and assembles(one.commands)) for one in commands)
+
+
+def are_ordinary(commands: Sequence[Command]) -> bool:
+    """Whether the commands only write pairs, and see what earlier ones of the same batch have written."""
+    for one in commands:
+        if isinstance(one, Run):
+            if not are_ordinary(one.commands):
+                return False
+        elif not isinstance(one, (Commit, Prepare, CommitRecord, Resolve, Forget, Collect)):
+            return False
+    return True
 
 
 def largest_value(writes: Sequence[KeyValue]) -> int:
