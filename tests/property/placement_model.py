@@ -277,7 +277,7 @@ class Model:
         return [
             shard.id
             for shard in self.shards.values()
-            if view.crowding(_nodes(shard.members.voters)) > view.best[view.voters_wanted(shard.id)]
+            if view.crowding(_nodes(shard.members.voters)) > view.best[view.voters_wanted(shard)]
         ]
 
     def led(self) -> dict[NodeId, float]:

@@ -107,9 +107,10 @@ class View:
         crowds = [self.crowd(node, chosen) for node in chosen]
         return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
 
-    def voters_wanted(self, shard: ShardId) -> int:
-        """How many voters a shard is to have."""
-        return self._meta_voters if shard == META_SHARD else self.factor
+    def voters_wanted(self, shard: ShardState) -> int:
+        """How many voters a shard is to have. The meta shard grows to five only while five nodes answer."""
+        may_grow = len(self.ready) >= META_VOTERS or len(shard.members.voters) > self.factor
+        return self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
 
     def crowd(self, node: NodeId, others: Iterable[NodeId]) -> Crowding:
         """How many of the others share each of a node's places."""
@@ -137,7 +138,7 @@ class View:
         members = shard.members
         return (
             not members.voters_outgoing
-            and len(members.voters) == self.voters_wanted(shard.id)
+            and len(members.voters) == self.voters_wanted(shard)
             and self.up.issuperset(members.voters)
             and self._wanted.issubset(members.learners)
             and self.observers.issuperset(members.learners)
@@ -179,7 +180,7 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     takes its place, because fewer voters would bear fewer losses, but only as long as those that are not down
     outnumber it.
     """
-    members, factor = shard.members, view.voters_wanted(shard.id)
+    members, factor = shard.members, view.voters_wanted(shard)
     voters, holders = voters_of(members), nodes_of(members)
     stay = _stay(view, shard, factor, held)
     up = stay + choose(view, stay, view.up, factor - len(stay), held, holders)

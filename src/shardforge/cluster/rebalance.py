@@ -60,7 +60,7 @@ def spread_moves(view: View, shards: Iterable[ShardState], held: Mapping[NodeId,
         if len(moves) >= room:
             break
         voters = [NodeId(node) for node in shard.members.voters]
-        if view.crowding(voters) <= view.best[view.voters_wanted(shard.id)]:
+        if view.crowding(voters) <= view.best[view.voters_wanted(shard)]:
             continue
         move = _least_crowded(view, shard, voters, full)
         if move is not None:

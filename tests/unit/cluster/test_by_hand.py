@@ -39,8 +39,8 @@ def test_a_move_that_nothing_speaks_against_is_let_pass() -> None:
         (shard(1, 2, 3, outgoing=(1, 2)), moved(1, 4), "55006", "the members of shard 1 are changing, or too few"),
         (shard(1, 2), moved(1, 4), "55006", "the members of shard 1 are changing, or too few"),
         (
-            shard(1, 2, 3, number=META_SHARD),
-            moved(1, 4, META_SHARD),
+            shard(1, 2, 3, 4, 5, number=META_SHARD),
+            moved(1, 6, META_SHARD),
             "55000",
             "node 1 serves, so the meta shard stays on it",
         ),

@@ -133,11 +133,12 @@ def test_a_move_counts_only_while_nothing_is_missing() -> None:
 
 
 def test_the_meta_shard_has_five_voters_where_five_nodes_can_vote() -> None:
-    def wanted(seen: View) -> tuple[int, int]:
-        return seen.voters_wanted(ShardId(0)), seen.voters_wanted(ShardId(1))
+    def wanted(seen: View, voters: tuple[int, ...] = (1, 2, 3)) -> tuple[int, int]:
+        return seen.voters_wanted(shard(*voters, number=0)), seen.voters_wanted(shard(*voters))
 
     assert wanted(view(1, 2, 3, 4)) == wanted(view(1, 2, 3, 4, 5, observers=(5,))) == (3, 3)
-    assert wanted(view(1, 2, 3, 4, 5)) == wanted(view(1, 2, 3, 4, 5, down=(4,))) == (5, 3)
+    assert wanted(view(1, 2, 3, 4, 5)) == wanted(view(1, 2, 3, 4, 5, down=(4,)), (1, 2, 3, 4, 5)) == (5, 3)
+    assert wanted(view(1, 2, 3, 4, 5, silent=(4,))) == (3, 3), "it would wait for that node with fewer than three"
     assert wanted(view(1, 2, 3, 4, 5, 6, localities=ZONES)) == (5, 3)
     assert wanted(view(1, 2, 3, 4, 5, factor=1)) == (1, 1)
     assert wanted(view(1, 2, 3, 4, 5, localities=ZONES | {5: "zone=a"})) == (3, 3), "zone a would have the majority"
