@@ -41,10 +41,7 @@ COMPILED: Final = {
         "backend connection control conversation extended flow frontend journal output remote "
         "remote_statements row_writer rows statement_timer upstream"
     ),
-    "shard": (
-        "application consensus flushing full_disk log machine member peers pending proposals replica router turns "
-        "weights"
-    ),
+    "shard": "application consensus flushing log machine member peers pending proposals replica router turns weights",
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (

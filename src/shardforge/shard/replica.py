@@ -59,7 +59,7 @@ from shardforge.storage.files import NoSpaceError
 
 _log = logging.getLogger("shardforge.shard")
 
-DEFER_SECONDS = 0.05
+DEFER_SECONDS = 0.01
 """How long background commands wait for company."""
 RUN_BYTES = 32 * 1024
 """A follower applies small entries of so many bytes in all at once."""

@@ -129,7 +129,7 @@ class CommitProcess:
         except BaseException:
             if large:
                 self._decided_as(committed=False)
-                self._coordinator.spawn(self._withdraw_large())
+                self._transaction.unlocking = self._coordinator.spawn(self._withdraw_large())
             else:
                 self._end(Outcome.REFUSED)
             raise

@@ -363,7 +363,7 @@ class Coordinator:
         if transaction.streamed is None:
             self.finish(transaction)
         else:
-            self.spawn(self._take_back(transaction, transaction.streamed))
+            _ = self.spawn(self._take_back(transaction, transaction.streamed))
 
     async def _take_back(self, transaction: Transaction, streamed: Streamed) -> None:
         try:

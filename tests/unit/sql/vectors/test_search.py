@@ -22,6 +22,7 @@ from shardforge.sql.vectors import changes, entries, graph
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.testing.cluster import cluster
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.peers import until
 
 ROWS = 1200
 CLASSES = {"<->": "vector_l2_ops", "<=>": "vector_cosine_ops", "<#>": "vector_ip_ops", "<+>": "vector_l1_ops"}
@@ -49,6 +50,7 @@ def indexes_of(session: Session) -> VectorIndexes:
 async def define(session: Session, *statements: str) -> None:
     for statement in statements:
         await run(session, statement)
+    await until(lambda: not session.instance.store.metrics()["commit_marks"])  # a search reads unresolved rows too
     await indexes_of(session).settled()
 
 
