@@ -562,6 +562,7 @@ class Host:
 
     def kill(self) -> None:
         """Stop at once, as a crash would. For tests and simulation."""
+        self._closing = True
         for task in (self._ticker, self._scrubbing):
             if task is not None:
                 task.cancel()
