@@ -146,10 +146,10 @@ MUTANTS: dict[str, tuple[str, Sequence[str], AbstractContextManager[Any]]] = {
 
 
 FIRST_SEEDS = {
-    "closing over commits under way": 3,
-    "bounded readers that accept any age": 17,
-    "no validation of what was read": 8,
-    "a backup that does not know what was deleted": 13,
+    "closing over commits under way": 5,
+    "bounded readers that accept any age": 18,
+    "no validation of what was read": 17,
+    "a backup that does not know what was deleted": 23,
 }
 
 

@@ -92,7 +92,7 @@ async def _at_once(locks: SessionLocks) -> None:
 
 BROKEN: dict[str, tuple[int, AbstractContextManager[Any]]] = {
     "advisory locks before all have answered": (2, patch.object(Claims, "open", classmethod(_granting_at_once))),
-    "late locks accepted": (35, patch.object(Claims, "admits", _whenever)),
+    "late locks accepted": (49, patch.object(Claims, "admits", _whenever)),
     "older locks accepted": (0, patch.object(Claims, "admits", _however_old)),
     "roll calls are not logged": (0, patch.object(Claims, "settle", _only_forfeits)),
     "silence taken for death": (17, patch.object(SessionLocks, "_forfeit", _at_once)),

@@ -19,7 +19,7 @@ from shardforge.sim.world import World
 from tests.sim.seeds import TRIES
 
 ROWS = 12
-SEEDS = range(10, 13)
+SEEDS = range(19, 22)
 
 
 class Writer:

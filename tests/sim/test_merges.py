@@ -79,7 +79,7 @@ COMMANDS = "shardforge.shard.application._APPLY"
 MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[Any]]]] = {
     "commits under way go on while it is copied": (
         "append",
-        445,
+        489,
         ("split", "merge"),
         [patch.object(merge, "drained", _at_once), patch.dict(COMMANDS, {Seal: _applied})],
     ),

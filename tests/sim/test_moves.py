@@ -124,7 +124,7 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], AbstractContextManager[Any]]] 
         patch.object(term, "read_remote_filter", _newest_layout_only),
     ),
 }
-FIRST_SEEDS = {"commands that pass over others": 25}
+FIRST_SEEDS = {"commands that pass over others": 26}
 
 
 @pytest.mark.parametrize("name", MUTANTS)

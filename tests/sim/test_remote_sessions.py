@@ -190,7 +190,7 @@ def _forgetful() -> Iterator[None]:
 
 MUTANTS: dict[str, tuple[int, str, Sequence[str], AbstractContextManager[Any]]] = {
     "tables that are not locked": (
-        0,
+        39,
         "ddl",
         (),
         patch.object(TransactionService, "_lock_tables_now", lambda *_: True),

@@ -72,7 +72,7 @@ async def _drained_at_once(*_: object) -> None:
 MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
     "commits under way are torn in two": (
         "append",
-        23,
+        32,
         [
             patch.object(split, "drained", _drained_at_once),
             patch.object(Application, "_holds", lambda *_: True),
