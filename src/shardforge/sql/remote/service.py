@@ -311,6 +311,8 @@ class TransactionService:
         session = self._session
         if not self._is_current(step.position) or not session.settled or session.in_block:
             return STALE
+        if session.instance.catalog.locks.exclusive:  # the step names no table, and the statement may have to wait
+            return STALE
         coordinator = session.instance.store.coordinator
         found = coordinator.newest_now(key)
         values = [found[1] if found is not None else await coordinator.read_latest(key)]

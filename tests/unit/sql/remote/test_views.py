@@ -1,4 +1,4 @@
-"""Every node shows the sessions and table counters of the whole cluster."""
+"""Every node shows the sessions and table counters of the whole cluster, and heeds its locks."""
 
 from __future__ import annotations
 
@@ -75,3 +75,13 @@ def test_counters_of_tables_add_up_over_all_nodes(clients: list[psycopg.Connecti
     for client in clients:
         counts = client.execute("SELECT n_tup_ins, n_tup_upd FROM pg_stat_user_tables WHERE relname = 'counted'")
         assert counts.fetchone() == (3, 9)
+
+
+def test_a_read_by_key_waits_for_a_locked_table_at_every_node(clients: list[psycopg.Connection]) -> None:
+    for holder, reader in zip(clients, [*clients[1:], clients[0]], strict=True):
+        reader.execute("SET lock_timeout = 50")
+        reader.execute("SELECT n FROM t WHERE id = 1")
+        holder.execute("BEGIN; LOCK TABLE t")
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            reader.execute("SELECT n FROM t WHERE id = 1")
+        holder.execute("COMMIT")
