@@ -21,6 +21,7 @@ from typing import Any
 
 import psycopg
 
+from shardforge.cluster.placement import META_VOTERS
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.load import insist
 
@@ -196,14 +197,19 @@ def apart(status: dict[str, Any]) -> float:
     return max(abs(one - mean) for one in bytes_on) / mean if mean else 0.0
 
 
+def _is_changing(shard: dict[str, Any]) -> bool:
+    return bool(shard["voters_outgoing"] or shard["learners"])
+
+
 def is_spread(status: dict[str, Any], threshold: float) -> bool:
-    """Whether every shard has its three voters and nothing else, and no node's bytes are farther from the mean."""
+    """Whether every shard has its voters and nothing else, and no node's bytes are farther from the mean."""
+    of_meta = META_VOTERS if len(status["nodes"]) >= META_VOTERS else VOTERS
     return (
         bool(status["serving_node"])
         and not status["under_replicated_shards"]
         and not status["unavailable_shards"]
         and all(
-            len(shard["voters"]) == VOTERS and not shard["learners"] and not shard["voters_outgoing"]
+            len(shard["voters"]) == (VOTERS if shard["id"] else of_meta) and not _is_changing(shard)
             for shard in status["shards"]
         )
         and apart(status) <= threshold
@@ -230,7 +236,7 @@ class Lasting:
 
 def moving(status: dict[str, Any]) -> bool:
     """Whether a shard has more or other replicas now than its voters."""
-    return any(shard["voters_outgoing"] or shard["learners"] for shard in status["shards"])
+    return any(map(_is_changing, status["shards"]))
 
 
 def told(status: dict[str, Any]) -> str:
