@@ -45,6 +45,8 @@ from shardforge.txn.writes import WriteMemory
 
 _GONE: Final = ("57P03", "72000")
 """What is to be read is not here any more."""
+_SENT_CHARACTERS_MAX: Final = 65_536
+"""Of a statement's text, for pg_stat_activity at the leading node."""
 RUNS_AHEAD: Final = 100
 """The rows of so many runs of a statement are locked together."""
 
@@ -488,7 +490,7 @@ class RemoteSession(Session):
 def work_of(instance: Instance, term: int) -> GatewayWork:
     """What a node's sessions have run there; of the sessions only those that a leader term knows."""
     sessions = {
-        pid: doing_of(session)
+        pid: doing_of(session, _SENT_CHARACTERS_MAX)
         for pid, session in instance.sessions.items()
         if isinstance(session, RemoteSession) and session.term == term and session.statement_us != session.passed_us
     }

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
 
 from shardforge.sql.session.process import Process
-
-QUERY_CHARACTERS_MAX: Final = 65_536
 
 
 class Doing(msgspec.Struct, frozen=True, array_like=True):
@@ -30,8 +26,8 @@ class GatewayWork(msgspec.Struct, frozen=True, array_like=True):
     """By oid, as `Counts.values` gives them."""
 
 
-def doing_of(session: Process) -> Doing:
+def doing_of(session: Process, characters_max: int | None = None) -> Doing:
     """The session's last statement, as its own node knows it."""
     in_transaction = session.in_block or session.open_transaction is not None
     began = session.transaction_us if in_transaction else None
-    return Doing(session.state, session.query[:QUERY_CHARACTERS_MAX], began, session.statement_us, session.state_us)
+    return Doing(session.state, session.query[:characters_max], began, session.statement_us, session.state_us)
