@@ -149,6 +149,15 @@ def script(trial: Trial, off: str, theirs: list[Answer], ours: list[Answer], mes
     return "\n".join([*lines, *([f"-- {messages[steps[-1]]}"] if steps[-1] in messages else [])]) + "\n"
 
 
+def _differ_by_order(trial: Trial, theirs: list[Answer], ours: list[Answer]) -> bool:
+    """Whether the answers have as many rows, and the same ones unless the order chooses among them."""
+    chooses = re.search("LIMIT|OFFSET|FETCH", trial.queries[0].text.partition("ROLLUP")[2]) is not None
+    return all(
+        one.status == other.status and (chooses or sorted(one.rows) == sorted(other.rows))
+        for one, other in zip(theirs, ours, strict=True)
+    )
+
+
 @dataclass
 class Comparison:
     """Two servers, and what they have answered so far. One seed in `explain_every` is explained."""
@@ -182,7 +191,7 @@ class Comparison:
         for off in trial.switches:
             self.shardforge.run(f"SET shardforge.planner_off = '{off}'")
             ours = self.shardforge.answers(trial)
-            if ours != theirs and not off and trial.sorts_a_rollup:
+            if ours != theirs and not off and trial.sorts_a_rollup and _differ_by_order(trial, theirs, ours):
                 self.counts["ROLLUPs in another order"] += 1
                 theirs = ours  # the other plans still have to agree with it
             if ours != theirs:
